@@ -40,10 +40,11 @@ use pubsub_core::wire::client::{
 use route::{Matched, RouteIndex, router};
 use serve::leased::{lease_late, unleased_bytes};
 pub use serve::origin::Origins;
-use serve::requests::Requests;
+use serve::requests::{PUBLISH, Requests};
 use serve::{App, Call, Segments, cluster_id, dots, error, origin};
 use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::task::Poll;
@@ -52,6 +53,7 @@ use tokio::sync::watch;
 use tower::ServiceExt;
 use tower_http::catch_panic::CatchPanicLayer;
 use tower_http::cors::{AllowOrigin, Any, CorsLayer};
+use uuid::Uuid;
 
 /// The properties of all routes, for the middleware.
 static ROUTES: LazyLock<RouteIndex> =
@@ -91,13 +93,14 @@ impl tower::Service<http::Request<Incoming>> for Api {
         let api = Arc::clone(&self.0);
         Box::pin(async move {
             let (app, stamp) = api.publishing.as_ref().expect("checked above");
-            let publish = async |request| {
-                let answer = publish::publish(
+            let publish = async |request, cx| {
+                // Pin the future where it is created, because it is too large to be moved cheaply.
+                let response = pin!(publish::publish(
                     State(app.clone()),
                     Segments(topic),
-                    Call::of(request, &app.memory),
-                );
-                AssertUnwindSafe(answer)
+                    Call::with_context(request, cx, &app.memory),
+                ));
+                AssertUnwindSafe(response)
                     .catch_unwind()
                     .await
                     .map_or_else(error::panicked, IntoResponse::into_response)
@@ -114,8 +117,6 @@ impl Api {
         self.0.probes.clone()
     }
 }
-
-const PUBLISH: &str = "/topics/{topic}/publish";
 
 /// If `request` is a publish that can bypass the middleware, returns its topic.
 fn published_to(request: &Request) -> Option<String> {
@@ -259,8 +260,9 @@ impl RequestIds {
 
     fn make(&self) -> HeaderValue {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let made = format!("{:016x}{number:016x}", self.process);
-        HeaderValue::try_from(made).expect("hexadecimal digits")
+        let digits = Uuid::from_u64_pair(self.process, number).simple();
+        HeaderValue::from_str(digits.encode_lower(&mut Uuid::encode_buffer()))
+            .expect("hexadecimal digits")
     }
 }
 
@@ -270,7 +272,10 @@ async fn stamp_answer(State(stamp): State<Stamp>, request: Request, next: Next) 
         .answer(
             request,
             route.as_ref().map(MatchedPath::as_str),
-            async |request| next.run(request).await,
+            async |mut request, cx| {
+                request.extensions_mut().insert(cx);
+                next.run(request).await
+            },
         )
         .await
 }
@@ -329,9 +334,9 @@ impl Stamp {
     /// headers.
     async fn answer(
         &self,
-        mut request: Request,
+        request: Request,
         route: Option<&str>,
-        answer: impl AsyncFnOnce(Request) -> Response,
+        answer: impl AsyncFnOnce(Request, Context) -> Response,
     ) -> Response {
         let started = Instant::now();
         let given = request
@@ -340,9 +345,6 @@ impl Stamp {
             .filter(|id| is_request_id(id))
             .cloned();
         let mut id = given.unwrap_or_else(|| self.ids.make());
-        request
-            .headers_mut()
-            .insert(HeaderName::from_static(REQUEST_ID_HEADER), id.clone());
         let method = request.method().clone();
         let version = request.version();
         let mut cx = self.context(&request, &id);
@@ -369,10 +371,9 @@ impl Stamp {
                 .err()
             });
         let connection = cx.connection.clone();
-        request.extensions_mut().insert(cx);
         let mut response = match allowed.and_then(|()| openapi::parameters::check(&request, path)) {
             Ok(()) => match over_quota {
-                None => answer(request).await,
+                None => answer(request, cx).await,
                 Some(refusal) => Box::pin(refusal.respond(request)).await,
             },
             Err(refused) => refused.into_response(),

@@ -78,7 +78,7 @@ pub(crate) struct Opened {
 
 struct Asked {
     kind: Kind,
-    parts: [Bytes; 2],
+    parts: Vec<Bytes>,
     reply: oneshot::Sender<Result<Bytes, LinkError>>,
 }
 
@@ -134,6 +134,7 @@ impl Links {
         within: Duration,
     ) -> Result<Bytes, LinkError> {
         let (reply, answer) = oneshot::channel();
+        let parts = parts.into();
         let link = self.link(to);
         let deadline = Instant::now() + within;
         match tokio::time::timeout_at(deadline, link.send(Asked { kind, parts, reply })).await {
@@ -152,7 +153,7 @@ impl Links {
         &self,
         to: BrokerId,
         kind: Kind,
-        parts: [Bytes; 2],
+        parts: Vec<Bytes>,
     ) -> impl Future<Output = Result<Bytes, LinkError>> + use<> {
         let (reply, response) = oneshot::channel();
         let is_queued = self.link(to).try_send(Asked { kind, parts, reply }).is_ok();
@@ -319,7 +320,8 @@ impl Owed {
                 let _ = reply.send(Err(LinkError::Older));
                 continue;
             }
-            put(self.number(), kind, &[&parts[0], &parts[1]], out);
+            let parts: Vec<&[u8]> = parts.iter().map(Bytes::as_ref).collect();
+            put(self.number(), kind, &parts, out);
             self.replies.insert(self.next, reply);
             if out.len() - start > GROUP_BYTES {
                 groups.end(start, out);

@@ -16,6 +16,8 @@ use uuid::Uuid;
 
 const REQUEST_BYTES: usize = 20;
 const ITEM_BYTES: usize = 56;
+/// Copying a batch up to this size costs less than handling it as a piece of its own.
+const COPIED_BYTES_MAX: usize = 4 << 10;
 const _: () = assert!(
     ITEM_BYTES <= REPLICATE_ITEM_BYTES,
     "the bound of an item without batches must hold"
@@ -55,15 +57,21 @@ pub enum ReplicateDecodeError {
     },
 }
 
-/// Returns the request's bytes. The batches are copied once, into the body.
-pub fn encode(request: &ReplicateRequest) -> Bytes {
+/// Returns the pieces that make up the request's bytes. A large batch is a piece of its own, so that
+/// it is not copied.
+pub fn encode(request: &ReplicateRequest) -> Vec<Bytes> {
     let batches = |item: &ReplicateItem| item.batches.iter().map(Batch::link_length).sum::<usize>();
-    let length = request
+    let is_copied = |batch: &&Batch| batch.bytes().len() <= COPIED_BYTES_MAX;
+    let copied = request
         .items
         .iter()
-        .map(|item| ITEM_BYTES + batches(item))
-        .sum::<usize>();
-    let mut bytes = BytesMut::with_capacity(REQUEST_BYTES + length);
+        .flat_map(|item| &item.batches)
+        .filter(is_copied);
+    let copied_bytes: usize = copied.map(Batch::link_length).sum();
+
+    let mut pieces = Vec::new();
+    let mut bytes =
+        BytesMut::with_capacity(REQUEST_BYTES + ITEM_BYTES * request.items.len() + copied_bytes);
     let field = |length: usize| u32::try_from(length).expect("requests are bounded by limits");
     bytes.put_u64_le(request.from_epoch.0);
     bytes.put_u64_le(request.to_epoch.0);
@@ -79,10 +87,16 @@ pub fn encode(request: &ReplicateRequest) -> Bytes {
         bytes.put_u32_le(field(batches(item)));
         for batch in &item.batches {
             batch.put_receipts(&mut bytes);
-            bytes.put_slice(batch.bytes());
+            if is_copied(&batch) {
+                bytes.put_slice(batch.bytes());
+            } else {
+                pieces.extend([bytes.split().freeze(), batch.bytes().clone()]);
+            }
         }
     }
-    bytes.freeze()
+
+    pieces.push(bytes.freeze());
+    pieces
 }
 
 /// Decodes a request and validates every batch in it. The batches share the memory of `bytes`.
@@ -173,10 +187,17 @@ mod tests {
     use crate::record::{BatchBuilder, ValueKind};
     use proptest::prelude::*;
 
+    fn encode(request: &ReplicateRequest) -> Bytes {
+        super::encode(request).concat().into()
+    }
+
+    /// A batch of three or more records is too large to be copied.
     fn batch(base_offset: u64, records: u32, epoch: u32) -> Batch {
         let mut builder = BatchBuilder::new();
         for index in 0..records {
-            builder.push(Some(b"k"), b"", ValueKind::Bytes, &index.to_le_bytes());
+            let repeats = if index == 2 { COPIED_BYTES_MAX / 4 } else { 1 };
+            let value = index.to_le_bytes().repeat(repeats);
+            builder.push(Some(b"k"), b"", ValueKind::Bytes, &value);
         }
         builder.build(base_offset, LeaderEpoch(epoch), 9).unwrap()
     }

@@ -41,7 +41,9 @@ impl Pusher {
                 request = requests.recv() => {
                     let Some((id, request)) = request else { return };
                     let body = pubsub_core::peer::replicate::encode(&request);
-                    timeouts.insert(id, self.timeout_for(body.len()));
+                    let bytes = body.iter().map(Bytes::len).sum();
+                    self.metrics.bytes_pushed.inc_by(bytes as u64);
+                    timeouts.insert(id, self.timeout_for(bytes));
                     let response = self.send(body);
                     responses.push(async move { (id, response.await) });
                     false
@@ -85,13 +87,8 @@ impl Pusher {
     }
 
     /// Queues a request on the link. The future returns `None` if there is no valid response.
-    fn send(&self, body: Bytes) -> impl Future<Output = Option<ReplicateReply>> + use<> {
-        let body_bytes = u64::try_from(body.len()).unwrap_or(u64::MAX);
-        self.metrics.bytes_pushed.inc_by(body_bytes);
-
-        let response = self
-            .links
-            .enqueue(self.to, Kind::Replicate, [body, Bytes::new()]);
+    fn send(&self, body: Vec<Bytes>) -> impl Future<Output = Option<ReplicateReply>> + use<> {
+        let response = self.links.enqueue(self.to, Kind::Replicate, body);
         async move { serde_json::from_slice(&response.await.ok()?).ok() }
     }
 

@@ -101,14 +101,17 @@ where
 
 impl Call {
     /// Splits a request into its parts. Its body will be charged to `memory`.
-    pub(crate) fn of(request: Request, memory: &Memory) -> Self {
-        let (mut head, body) = request.into_parts();
+    fn of(mut request: Request, memory: &Memory) -> Self {
         // If no middleware has authenticated the request, it gets a context without any
         // permissions.
-        let cx =
-            head.extensions
-                .remove()
-                .unwrap_or(Context::new(Principal::Undecided, "http", None));
+        let cx = request.extensions_mut().remove();
+        let cx = cx.unwrap_or_else(|| Context::new(Principal::Undecided, "http", None));
+        Self::with_context(request, cx, memory)
+    }
+
+    /// Like [`Call::of`], for a request that does not carry its context.
+    pub(crate) fn with_context(request: Request, cx: Context, memory: &Memory) -> Self {
+        let (head, body) = request.into_parts();
         // Under the nested router, `head.uri` lacks the `/v1` prefix. Every route also exists
         // without the prefix, so the URI still works for forwarding the request to another broker.
         Self {

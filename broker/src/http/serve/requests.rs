@@ -6,8 +6,11 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+
+/// The path template of the most frequent request.
+pub(crate) const PUBLISH: &str = "/topics/{topic}/publish";
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Route {
@@ -27,6 +30,8 @@ pub(crate) struct Requests {
     registry: Arc<Registry>,
     total: Family<Route, Counter>,
     seconds: Family<Timed, Histogram>,
+    /// The series of successful publishes. Those are so frequent that looking them up would show.
+    published: Arc<OnceLock<(Counter, Histogram)>>,
 }
 
 impl Requests {
@@ -55,6 +60,7 @@ impl Requests {
             registry: Arc::new(registry),
             total,
             seconds,
+            published: Arc::default(),
         }
     }
 
@@ -68,6 +74,20 @@ impl Requests {
         took: Duration,
     ) {
         let route = route.map_or("none", |route| route.strip_prefix("/v1").unwrap_or(route));
+        let record = |(total, seconds): &(Counter, Histogram)| {
+            seconds.observe(took.as_secs_f64());
+            total.inc();
+        };
+
+        let look_up = || self.series(method, route, status);
+        if route == PUBLISH && method == Method::POST && status == StatusCode::OK {
+            record(self.published.get_or_init(look_up));
+        } else {
+            record(&look_up());
+        }
+    }
+
+    fn series(&self, method: &Method, route: &str, status: StatusCode) -> (Counter, Histogram) {
         let method = match method.as_str() {
             "GET" => "GET",
             "POST" => "POST",
@@ -75,18 +95,16 @@ impl Requests {
             "DELETE" => "DELETE",
             _ => "other",
         };
-        self.seconds
-            .get_or_create(&Timed {
-                route: route.to_owned(),
-            })
-            .observe(took.as_secs_f64());
-        self.total
-            .get_or_create(&Route {
-                method,
-                route: route.to_owned(),
-                status: status.as_u16(),
-            })
-            .inc();
+
+        let total = self.total.get_or_create_owned(&Route {
+            method,
+            route: route.to_owned(),
+            status: status.as_u16(),
+        });
+        let seconds = self.seconds.get_or_create_owned(&Timed {
+            route: route.to_owned(),
+        });
+        (total, seconds)
     }
 
     /// Writes the metrics in the Prometheus text format.
