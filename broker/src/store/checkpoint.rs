@@ -26,6 +26,9 @@ const EARLY_BYTES: u64 = 256 << 10;
 /// The minimum time between any checkpoint and the next early checkpoint (see `EARLY_BYTES`). Each
 /// checkpoint syncs to disk, so this pause limits the time spent on those syncs.
 const EARLY_PAUSE: Duration = Duration::from_millis(200);
+/// After this many bytes of new records, an early checkpoint does not wait for `EARLY_PAUSE`. It would
+/// otherwise have to write so much that it stalls publishers for tens of milliseconds.
+const PACE_BYTES: u64 = 2 << 20;
 
 /// Keeps the write-ahead log of one file short.
 #[derive(Debug)]
@@ -79,10 +82,10 @@ impl LogKeeper {
     }
 
     fn is_due_early(&self, now: Instant) -> bool {
-        self.added >= EARLY_BYTES
-            && self
-                .checkpointed
-                .is_none_or(|then| now >= then + EARLY_PAUSE)
+        let has_paused = self
+            .checkpointed
+            .is_none_or(|then| now >= then + EARLY_PAUSE);
+        self.added >= if has_paused { EARLY_BYTES } else { PACE_BYTES }
     }
 
     /// Checkpoints the write-ahead log if a checkpoint is due. Must be called after every commit.
@@ -215,5 +218,19 @@ mod tests {
             [then, then + EARLY_PAUSE].map(|now| keeper.is_due_early(now)),
             [false, true]
         );
+    }
+
+    #[test]
+    fn many_new_records_start_a_checkpoint_without_a_pause() {
+        let now = Instant::now();
+        let mut keeper = LogKeeper {
+            checkpointed: Some(now),
+            ..LogKeeper::of_records()
+        };
+
+        keeper.count(PACE_BYTES - 1);
+        assert!(!keeper.is_due_early(now));
+        keeper.count(1);
+        assert!(keeper.is_due_early(now));
     }
 }
