@@ -103,13 +103,13 @@ impl Rig {
         count: usize,
         survivors: Survivors,
     ) -> anyhow::Result<()> {
-        let notes = |text| {
+        let notes = |text: &str| {
             trace.events[..count]
                 .iter()
                 .filter(|event| is_note(event, text))
                 .count()
         };
-        let allowed = &self.plan.states[notes("acknowledged")..=notes("begun")];
+        let allowed = &self.plan.allowed(notes);
         let dir = scratch();
         write_image(&trace.image(count, survivors), dir.path());
         let opened = open_small(self.workload.config(dir.path())).context("opening")?;

@@ -22,6 +22,9 @@ pub(super) enum Workload {
 #[derive(Clone, Debug)]
 pub(super) enum Step {
     Write(Vec<ReplicaWrite>),
+    /// Two writes to different partitions, which are in flight together and may be committed in
+    /// either order.
+    Overlap(Box<[ReplicaWrite; 2]>),
     Compact(TopicPartition, Box<Change>),
     /// Finishes the store's background work. If the flag is set, also flushes the head.
     Drain(bool),
@@ -178,6 +181,11 @@ fn commits(plan: &mut Plan) {
     ]);
     plan.push(Step::Drain(true));
     plan.write([in_epoch(2, append(A, 8, vec![produced(20, 1, 2)]))]);
+    // A small commit runs while a large one is written into its segment.
+    plan.push(Step::Overlap(Box::new([
+        append(B, 50, larges(51..52, 9_000)),
+        in_epoch(2, append(A, 8, vec![produced(21, 1, 2)])),
+    ])));
 }
 
 fn larges(offsets: std::ops::Range<Offset>, bytes: usize) -> Vec<Batch> {
@@ -185,6 +193,27 @@ fn larges(offsets: std::ops::Range<Offset>, bytes: usize) -> Vec<Batch> {
 }
 
 impl Plan {
+    /// Returns the states in which a power failure may leave the store. `notes` counts the notes
+    /// that the workload had made by then with a given text.
+    pub(super) fn allowed(&self, notes: impl Fn(&str) -> usize) -> Vec<State> {
+        let (done, begun) = (notes("acknowledged"), notes("begun"));
+        let mut allowed = self.states[done..=begun].to_vec();
+        let [Step::Overlap(writes)] = &self.steps[done..begun] else {
+            return allowed;
+        };
+
+        for write in writes.iter() {
+            let mut alone = self.states[done].clone();
+            apply(&mut alone, write);
+            allowed.push(alone);
+        }
+        for write in writes.iter().filter(|write| notes(&synced(write)) > 0) {
+            let written = self.states[begun].get(&write.partition);
+            allowed.retain(|state| state.get(&write.partition) == written);
+        }
+        allowed
+    }
+
     fn write(&mut self, writes: impl Into<Vec<ReplicaWrite>>) {
         self.push(Step::Write(writes.into()));
     }
@@ -193,6 +222,7 @@ impl Plan {
         let mut state = self.states.last().unwrap().clone();
         match &step {
             Step::Write(writes) => writes.iter().for_each(|write| apply(&mut state, write)),
+            Step::Overlap(writes) => writes.iter().for_each(|write| apply(&mut state, write)),
             Step::Compact(partition, change) => {
                 let batches = &mut state.get_mut(partition).unwrap().1;
                 *batches
@@ -248,6 +278,11 @@ pub(super) fn apply(state: &mut State, write: &ReplicaWrite) {
     state.insert(partition, (replica, batches));
 }
 
+/// Returns the note that is made when one of two overlapping writes is acknowledged.
+fn synced(write: &ReplicaWrite) -> String {
+    format!("synced {} to {}.", write.partition, write.log_end)
+}
+
 impl Step {
     /// Runs the step, and calls `acknowledge` as soon as the store acknowledges it. On failure,
     /// returns the error from [`Store::failed`].
@@ -264,6 +299,20 @@ impl Step {
                     tx.send(()).unwrap();
                 };
                 store.write(WriteId(7), writes, done).await.is_ok() && rx.await.is_ok()
+            }
+            Self::Overlap(writes) => {
+                let commit = async |write: ReplicaWrite| {
+                    let (tx, rx) = oneshot::channel();
+                    let text = synced(&write);
+                    let done = move |_| {
+                        super::note(&text);
+                        tx.send(()).unwrap();
+                    };
+                    store.write(WriteId(7), vec![write], done).await.is_ok() && rx.await.is_ok()
+                };
+                let [first, second] = *writes;
+                let are_synced = tokio::join!(commit(first), commit(second)) == (true, true);
+                are_synced.then(acknowledge).is_some()
             }
             Self::Compact(partition, change) => loop {
                 // Retry, because a compaction is rejected while the disk is full.
