@@ -114,7 +114,7 @@ impl Tasks {
                 Err(error) => error.context(format!("the {name} task failed")),
                 Ok(()) if cancel.is_cancelled() => return,
                 // Several tasks return as soon as the control task's channels close.
-                Ok(()) => anyhow::Error::new(DependencyEnded("its work"))
+                Ok(()) => anyhow::Error::new(DependencyEnded("its input"))
                     .context(format!("the {name} task exited unexpectedly")),
             };
             // Sending fails only if shutdown has finished.
