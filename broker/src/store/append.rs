@@ -170,14 +170,14 @@ impl Appender {
     }
 
     /// Like [`Appender::append`], but syncs after every `step_bytes`, so that commits need not wait
-    /// long for the disk.
+    /// long for the disk. After a failure, also returns how the earlier steps changed the segments.
     pub(super) fn append_in_steps(
         &mut self,
         shared: &Shared,
         names: &Connection,
         runs: &[Run<'_>],
         step_bytes: u64,
-    ) -> Result<Appended, StoreError> {
+    ) -> Result<Appended, (StoreError, Vec<Usage>)> {
         let mut appended = Appended {
             extents: vec![Vec::new(); runs.len()],
             usage: Vec::new(),
@@ -187,7 +187,10 @@ impl Appender {
             indices, pieces, ..
         } in steps(runs, step_bytes)
         {
-            let Appended { extents, usage } = self.append(shared, names, &pieces)?;
+            let Appended { extents, usage } = match self.append(shared, names, &pieces) {
+                Ok(step) => step,
+                Err(error) => return Err((error, appended.usage)),
+            };
             for (index, extents) in indices.into_iter().zip(extents) {
                 appended.extents[index].extend(extents);
             }

@@ -3,7 +3,7 @@
 //! advance, because all writes are blocked while the head is full.
 
 use super::state::Rewriter;
-use crate::store::append::{Run, covering};
+use crate::store::append::{Appended, Run, covering};
 use crate::store::catalog::{self, Extent};
 use crate::store::error::StoreError;
 use crate::store::head::HeadRow;
@@ -58,11 +58,7 @@ impl Rewriter {
                 .collect(),
             bytes,
         )?;
-        let step_bytes = self.shared.tuning.flush_step_bytes(self.turns.sync_time());
-        let appended = self
-            .flushed
-            .append_in_steps(&self.shared, &self.sql, &runs, step_bytes)?;
-        self.flushed.release_memory();
+        let appended = self.append_flushed(&runs)?;
         let has_stale_key = runs
             .iter()
             .flat_map(|run| &run.rows)
@@ -88,6 +84,26 @@ impl Rewriter {
             committer.after_commit()
         })?;
         Ok(true)
+    }
+
+    fn append_flushed(&mut self, runs: &[Run<'_>]) -> Result<Appended, StoreError> {
+        let step_bytes = self.shared.tuning.flush_step_bytes(self.turns.sync_time());
+        let appended = self
+            .flushed
+            .append_in_steps(&self.shared, &self.sql, runs, step_bytes);
+        self.flushed.release_memory();
+
+        appended.or_else(|(error, usage)| {
+            // The next attempt appends the batches again. Record the space that the first copies
+            // take, so that it is reclaimed.
+            if error.is_passing() {
+                self.turns.transact(|transaction| {
+                    let record = |usage| catalog::record(transaction.sql, usage);
+                    Ok(usage.iter().try_for_each(record)?)
+                })?;
+            }
+            Err(error)
+        })
     }
 
     /// If a flush is due, directs new batches to the other of the head's two tables, and returns

@@ -92,6 +92,48 @@ async fn the_head_stays_bounded_and_readers_see_every_batch_while_it_moves() {
 }
 
 #[tokio::test]
+async fn the_space_of_a_flush_that_fails_midway_is_recorded() {
+    // With slow syncs, the flush would have only one step.
+    let dir = scratch();
+    let opened = open_small(config(dir.path())).unwrap();
+    let store = &opened.store;
+    fill(store, &[A], 0..40).await;
+    store.drain(true).await;
+
+    // Let the segment grow by one page, which is less than the next flush needs.
+    let id = number(dir.path(), "SELECT id FROM segment");
+    let segments = &store.shared.segments;
+    let file_bytes = segments.paths.segment(id).metadata().unwrap().len();
+    let pages = file_bytes / schema::SEGMENT_PAGE_BYTES + 1;
+    let limit = format!("PRAGMA max_page_count={pages}");
+    segments
+        .with(id, |sql| sql.query_row(&limit, [], |_| Ok(())))
+        .unwrap();
+
+    for base in 40..180 {
+        write(store, vec![append(A, 0, vec![large(base, 200)])])
+            .await
+            .unwrap();
+    }
+    let (done, flushed) = oneshot::channel();
+    store.request(Request::Flush(done)).await.unwrap();
+    flushed.await.unwrap();
+
+    assert!(
+        number(dir.path(), "SELECT max(id) FROM segment") > id,
+        "the flush was repeated"
+    );
+    assert_eq!(store.read(A, 0, 180, usize::MAX).await.unwrap().len(), 180);
+
+    // The segment has its true size in the catalog, unless it has already been reclaimed.
+    let limit_bytes = pages * schema::SEGMENT_PAGE_BYTES;
+    let outdated =
+        format!("SELECT count(*) FROM segment WHERE id = {id} AND file_bytes < {limit_bytes}");
+    assert_eq!(number(dir.path(), &outdated), 0);
+    close(opened).await;
+}
+
+#[tokio::test]
 async fn a_deleted_topic_takes_its_files_along_without_being_read() {
     let dir = TempDir::new().unwrap();
     let opened = open_small(config(dir.path())).unwrap();
