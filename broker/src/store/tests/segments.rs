@@ -100,11 +100,11 @@ async fn the_space_of_a_flush_that_fails_midway_is_recorded() {
     fill(store, &[A], 0..40).await;
     store.drain(true).await;
 
-    // Let the segment grow by one page, which is less than the next flush needs.
+    // Let the segment grow by two pages, which is less than the next flush needs.
     let id = number(dir.path(), "SELECT id FROM segment");
     let segments = &store.shared.segments;
     let file_bytes = segments.paths.segment(id).metadata().unwrap().len();
-    let pages = file_bytes / schema::SEGMENT_PAGE_BYTES + 1;
+    let pages = file_bytes / schema::SEGMENT_PAGE_BYTES + 2;
     let limit = format!("PRAGMA max_page_count={pages}");
     segments
         .with(id, |sql| sql.query_row(&limit, [], |_| Ok(())))
