@@ -79,7 +79,7 @@ if "$with_peers"; then
 fi
 program=${PUBSUB_PROGRAM:-$target/$(uname -m)-unknown-linux-gnu/dist/pubsub}
 if [ -z "${PUBSUB_PROGRAM:-}" ]; then
-    say "building Pubsub as it is released: about ten minutes the first time"
+    say "building Pubsub as it is released: about an hour of CPU time at first"
     "$root/scripts/image.sh" >/dev/null
 fi
 generator=${PUBSUB_BENCH_PROGRAM:-$target/release/pubsub-bench-peers}
