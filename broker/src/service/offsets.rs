@@ -90,6 +90,12 @@ impl Service {
         tp: TopicPartition,
         start: Start,
     ) -> ServiceResult<Offset> {
+        // A follower or a new leader may not know yet that the newest records are committed. The
+        // reader would then start before records that were acknowledged before its request.
+        if matches!(start, Start::Latest | Start::Timestamp(_)) {
+            self.broker.ends().catch_up(tp).await;
+        }
+
         let view = self
             .broker
             .online_view(tp)

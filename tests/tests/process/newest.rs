@@ -5,6 +5,7 @@ use pubsub_tests::cluster::shared::Shared;
 use pubsub_tests::cluster::topic::Topic;
 use pubsub_tests::cluster::{Cluster, Settings};
 use pubsub_tests::http::Http;
+use serde_json::json;
 
 static CLUSTER: Shared = Shared::new(Settings::default);
 
@@ -47,6 +48,24 @@ async fn an_acknowledged_record_is_in_the_next_read_through_any_broker() {
         missed.len(),
         missed[0]
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_from_latest_or_a_future_time_starts_after_every_acknowledged_record() {
+    let cluster = CLUSTER.get().await;
+    let check = async |from: &str| {
+        let topic = Topic::create(&cluster, 1, "latest", "rf=3").await;
+        let leader = topic.leader().await;
+        let url = topic.url(cluster.others(leader)[0], &format!("records?from={from}"));
+        let http = Http::new();
+        for round in 0..100 {
+            let offset = topic.publish(leader, round).await;
+            let page = http.get(&url).await.unwrap().expect(200);
+            assert_eq!(page["records"], json!([]), "from={from}");
+            assert_eq!(page["next_offset"], offset + 1, "from={from}");
+        }
+    };
+    join_all(["latest", "2100-01-01T00:00:00Z"].map(check)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
