@@ -1,18 +1,29 @@
-"""Connection pools that stay usable after a fork, and in more than one event loop."""
+"""Connection pools that stay usable after a fork, in more than one event loop, and with hundreds of concurrent requests.
+
+Each request borrows a pool of its own. At the start and the end of every request, an httpx pool checks all its connections under one
+lock, and closes the idle ones if it has more than 20. In a busy process with hundreds of threads, a shared pool would delay a renewal or a
+heartbeat for seconds.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import os
 import ssl
-from collections.abc import AsyncGenerator
+import time
+from collections import deque
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
+from typing import Generic, TypeVar, cast
 
 import httpx
 
 from .steps import runtime
 
 #: Idle connections are closed before brokers close them: one that a broker has just closed would cost an attempt.
-_LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=20, keepalive_expiry=5.0)
+_IDLE_SECONDS_MAX = 5.0
+_LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=20, keepalive_expiry=_IDLE_SECONDS_MAX)
+
+_Pool = TypeVar("_Pool", httpx.HTTPTransport, httpx.AsyncHTTPTransport)
 
 
 def _tls_context(ca_file: str | None) -> ssl.SSLContext:
@@ -24,44 +35,135 @@ def _tls_context(ca_file: str | None) -> ssl.SSLContext:
         raise ValueError(f"cannot read CA certificates from {ca_file}: {error}") from error
 
 
+class _Pools(Generic[_Pool]):
+    """The pools that requests borrow. It needs no lock, because each operation on a deque or a set is atomic."""
+
+    def __init__(self, kind: type[_Pool], tls: ssl.SSLContext) -> None:
+        self._kind: type[_Pool] = kind
+        self._tls = tls
+        self._open: set[_Pool] = set()
+        #: With the time at which each was returned, oldest first.
+        self._idle: deque[tuple[float, _Pool]] = deque()
+
+    def borrow(self) -> _Pool:
+        """Return the pool that was used last, so that surplus ones expire."""
+        try:
+            return self._idle.pop()[1]
+        except IndexError:
+            pool = self._kind(verify=self._tls, trust_env=False, limits=_LIMITS)
+            self._open.add(pool)
+            return pool
+
+    def give_back(self, pool: _Pool) -> None:
+        self._idle.append((time.monotonic(), pool))
+
+    def remove_expired(self) -> Iterator[_Pool]:
+        """Yield the pools that were idle for too long. The caller closes them."""
+        while True:
+            try:
+                since, pool = self._idle.popleft()
+            except IndexError:
+                return
+            if time.monotonic() - since < _IDLE_SECONDS_MAX:
+                self._idle.appendleft((since, pool))
+                return
+            yield pool
+            self._open.discard(pool)
+
+    def all(self) -> set[_Pool]:
+        """Return the idle and the borrowed pools."""
+        return self._open.copy()
+
+
+class _Body(httpx.SyncByteStream, httpx.AsyncByteStream):
+    """A response body that gives its pool back when it is closed."""
+
+    def __init__(self, response: httpx.Response, give_back: Callable[[], None]) -> None:
+        self._stream = response.stream
+        self._give_back = give_back
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(cast(httpx.SyncByteStream, self._stream))
+
+    def __aiter__(self) -> AsyncIterator[bytes]:
+        return cast(httpx.AsyncByteStream, self._stream).__aiter__()
+
+    def close(self) -> None:
+        try:
+            cast(httpx.SyncByteStream, self._stream).close()
+        finally:
+            self._give_back()
+
+    async def aclose(self) -> None:
+        try:
+            await cast(httpx.AsyncByteStream, self._stream).aclose()
+        finally:
+            self._give_back()
+
+
 class Connections(httpx.BaseTransport):
-    """One pool per process: a parent and a forked child that shared a connection would read each other's responses."""
+    """Pools for each process: a parent and a forked child that shared a connection would read each other's responses."""
 
     def __init__(self, ca_file: str | None) -> None:
         self._ca_file = ca_file
         self._open()
 
     def _open(self) -> None:
-        self._pool = httpx.HTTPTransport(verify=_tls_context(self._ca_file), trust_env=False, limits=_LIMITS)
+        self._pools = _Pools(httpx.HTTPTransport, _tls_context(self._ca_file))
         self._runtime = runtime()
 
     def handle_request(self, request: httpx.Request) -> httpx.Response:
         if self._runtime != runtime():
             self._open()
-        return self._pool.handle_request(request)
+        pools = self._pools
+        for expired in pools.remove_expired():
+            expired.close()
+
+        pool = pools.borrow()
+        try:
+            response = pool.handle_request(request)
+        except BaseException:
+            pools.give_back(pool)
+            raise
+        response.stream = _Body(response, lambda: pools.give_back(pool))
+        return response
 
     def close(self) -> None:
-        self._pool.close()
+        for pool in self._pools.all():
+            pool.close()
 
 
 class AsyncConnections(httpx.AsyncBaseTransport):
-    """One pool per event loop: a connection works only in the loop that opened it."""
+    """Pools for each event loop: a connection works only in the loop that opened it."""
 
     def __init__(self, ca_file: str | None) -> None:
         self._tls = _tls_context(ca_file)
-        self._pools: dict[asyncio.AbstractEventLoop, tuple[httpx.AsyncHTTPTransport, AsyncGenerator[None, None]]] = {}
+        self._pools: dict[asyncio.AbstractEventLoop, tuple[_Pools[httpx.AsyncHTTPTransport], AsyncGenerator[None, None]]] = {}
 
     async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
-        loop = asyncio.get_running_loop()
+        pools = await self._pools_of(asyncio.get_running_loop())
+        for expired in pools.remove_expired():
+            await expired.aclose()
+
+        pool = pools.borrow()
+        try:
+            response = await pool.handle_async_request(request)
+        except BaseException:
+            pools.give_back(pool)
+            raise
+        response.stream = _Body(response, lambda: pools.give_back(pool))
+        return response
+
+    async def _pools_of(self, loop: asyncio.AbstractEventLoop) -> _Pools[httpx.AsyncHTTPTransport]:
         if loop not in self._pools:
             for other in list(self._pools):
                 if other.is_closed():
                     self._pools.pop(other, None)
-            pool = httpx.AsyncHTTPTransport(verify=self._tls, trust_env=False, limits=_LIMITS)
-            lifetime = _lifetime(pool)
-            self._pools[loop] = (pool, lifetime)
+            pools = _Pools(httpx.AsyncHTTPTransport, self._tls)
+            lifetime = _lifetime(pools)
+            self._pools[loop] = (pools, lifetime)
             await lifetime.__anext__()
-        return await self._pools[loop][0].handle_async_request(request)
+        return self._pools[loop][0]
 
     async def aclose(self) -> None:
         own = self._pools.pop(asyncio.get_running_loop(), None)
@@ -69,9 +171,10 @@ class AsyncConnections(httpx.AsyncBaseTransport):
             await own[1].aclose()
 
 
-async def _lifetime(pool: httpx.AsyncHTTPTransport) -> AsyncGenerator[None, None]:
-    """Close a pool when its loop shuts down. Finalizing asynchronous generators is the only hook that `asyncio.run` has for this."""
+async def _lifetime(pools: _Pools[httpx.AsyncHTTPTransport]) -> AsyncGenerator[None, None]:
+    """Close pools when their loop shuts down. Finalizing asynchronous generators is the only hook that `asyncio.run` has for this."""
     try:
         yield
     finally:
-        await pool.aclose()
+        for pool in pools.all():
+            await pool.aclose()
