@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests examples/orders, examples/sidecar and `pubsub work --post` against real brokers.
+# Tests examples/orders, examples/sidecar, examples/recurring and `pubsub work --post` against real brokers.
 # `scripts/examples.sh run` instead runs the order pipeline for a person to watch.
 set -euo pipefail
 
@@ -74,7 +74,7 @@ run_tests() {
 
 # The tests mostly wait, so they run side by side.
 jobs=()
-for name in test_orders test_push; do
+for name in test_orders test_push test_recurring; do
     run_tests "$name" >"$work/$name.log" 2>&1 &
     jobs+=($!)
 done

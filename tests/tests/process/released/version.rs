@@ -14,6 +14,7 @@ const PLACES: &[(&str, &str)] = &[
     ("charts/pubsub/Chart.yaml", "appVersion: "),
     ("manifests/pubsub.yaml", "app.kubernetes.io/version: "),
     ("manifests/pubsub.yaml", "image: pubsub:"),
+    ("examples/recurring/report.yaml", "image: pubsub:"),
     ("examples/sidecar/mailer.yaml", "image: pubsub:"),
     ("Dockerfile", "org.opencontainers.image.version=\""),
     ("compose.yaml", "image: ${PUBSUB_IMAGE:-pubsub:"),
