@@ -1,7 +1,7 @@
 //! The error that a handler returns when it cannot process a record.
 
 use super::Verdicts;
-use pubsub_api::limits::WORK_REASON_BYTES_MAX;
+use pubsub_api::limits::{WORK_DELAY_MS_MAX, WORK_REASON_BYTES_MAX};
 use std::any::Any;
 use std::fmt::Display;
 use std::time::Duration;
@@ -25,8 +25,16 @@ enum Then {
 }
 
 impl Failed {
-    /// Redelivers the record after `delay`, at most one day, unless this was its last attempt.
+    /// Redelivers the record after `delay`, unless this was its last attempt. A delay of more than
+    /// a day is shortened to one day, with a warning.
     pub fn retry_after(delay: Duration, reason: impl Display) -> Self {
+        // Brokers reject a longer delay, and that would stop the worker.
+        let longest = Duration::from_millis(WORK_DELAY_MS_MAX);
+        if delay > longest {
+            tracing::warn!(?delay, "a retry can be delayed by at most one day");
+        }
+
+        let delay = delay.min(longest);
         Self {
             then: Then::Retry { delay: Some(delay) },
             ..Self::from(reason)
@@ -147,6 +155,13 @@ mod tests {
             Failed::from(format!("a{}", "ü".repeat(200))).reason().len(),
             255
         );
+    }
+
+    #[test]
+    fn a_retry_delay_of_two_days_becomes_one_day() {
+        let day = Duration::from_secs(86_400);
+        let verdicts = Failed::retry_after(2 * day, "closed").verdict("0:1:2".to_owned());
+        assert_eq!(verdicts.delay, Some(day));
     }
 
     #[test]

@@ -8,25 +8,22 @@ const LOOK_EVERY_MS = 100;
 /** Renews the records that a worker has, each every third of the time in which it must be heard of. */
 export class Renewals {
   #work;
-  #workMaxMs;
-  /** @type {Map<string, { begun: number, renewed: number, everyMs: number }>} */
+  /** @type {Map<string, { renewed: number, everyMs: number }>} */
   #held = new Map();
   /** The renewal that is under way. */
   #sending = Promise.resolve();
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #timer;
 
-  /** @param {import('./work.js').Work} work @param {number} workMaxMs */
-  constructor(work, workMaxMs) {
+  /** @param {import('./work.js').Work} work */
+  constructor(work) {
     // Which broker the worker asks next is not for renewals to decide.
     this.#work = work.fork();
-    this.#workMaxMs = workMaxMs;
   }
 
   /** Renews a record from now on: it is worked on. @param {string} receipt @param {number} ackWaitMs */
   begin(receipt, ackWaitMs) {
-    const now = performance.now();
-    this.#held.set(receipt, { begun: now, renewed: now, everyMs: ackWaitMs / 3 });
+    this.#held.set(receipt, { renewed: performance.now(), everyMs: ackWaitMs / 3 });
     if (this.#held.size === 1) this.#wait();
   }
 
@@ -60,18 +57,8 @@ export class Renewals {
 
   /** @param {number} now @param {number} everyMs */
   async #renew(now, everyMs) {
-    const renew = [];
-    for (const [receipt, held] of this.#held) {
-      if (now - held.begun < this.#workMaxMs) {
-        held.renewed = now;
-        renew.push(receipt);
-      } else if (held.renewed < now) {
-        const [partition, offset] = receipt.split(':');
-        this.#work.say(`record ${offset} of partition ${partition} takes longer than ${this.#workMaxMs} ms: it may be redelivered`);
-        // It is said once, and never due again.
-        held.renewed = Infinity;
-      }
-    }
+    const renew = [...this.#held.keys()];
+    for (const held of this.#held.values()) held.renewed = now;
     try {
       // A broker that hangs must leave time to ask another one.
       await this.#work.ack({ renew }, { patienceMs: everyMs, deadlineMs: everyMs });

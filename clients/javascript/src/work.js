@@ -32,8 +32,11 @@ import { fromTaken } from './records.js';
 const ANSWER_SLACK_MS = 5_000;
 /** Brokers keep so many bytes of a reason. */
 const REASON_MAX = 256;
+const DELAY_MAX_MS = 86_400_000;
 /** @type {import('./options.js').Kind} */
-const DELAY = [(value) => Number(value) >= 0 && Number(value) <= 86_400_000, 'a number of milliseconds, at most one day'];
+const ANY_DELAY = [(value) => Number(value) >= 0, 'a number of milliseconds'];
+/** @type {import('./options.js').Kind} */
+const DELAY = [(value) => ANY_DELAY[0](value) && Number(value) <= DELAY_MAX_MS, 'a number of milliseconds, at most one day'];
 /** @type {import('./options.js').Kind} */
 const RECEIPTS = [(value) => typeof value === 'object' && Symbol.iterator in value, 'an array of records'];
 const RESULTS = { done: RECEIPTS, retry: RECEIPTS, dead: RECEIPTS, renew: RECEIPTS, release: RECEIPTS, back: RECEIPTS };
@@ -42,13 +45,16 @@ const VERDICT = { ...RESULTS, reason: TEXT, delayMs: DELAY };
 export const WAIT = [(value) => MILLISECONDS[0](value) && Number(value) <= 55_000, 'a number of milliseconds, at most 55000'];
 const TAKE = { maxRecords: WHOLE, waitMs: WAIT };
 
-/** Thrown by a handler: the record is to be tried again, after `delayMs` if that is given. */
+/**
+ * Thrown by a handler: the record is to be tried again, after `delayMs` if that is given. A delay of more than a day is shortened to one
+ * day, with a warning.
+ */
 export class Retry extends Error {
   /** @param {string} [reason] @param {{ delayMs?: number }} [when] */
   constructor(reason, when = {}) {
     super(reason);
     this.name = 'Retry';
-    this.delayMs = checked('Retry', when, { delayMs: DELAY }).delayMs;
+    this.delayMs = checked('Retry', when, { delayMs: ANY_DELAY }).delayMs;
   }
 }
 
@@ -70,28 +76,51 @@ export class Release extends Error {
   }
 }
 
+/** The reason of `record.signal` once the work timeout has expired. It has the same name as the reason of `AbortSignal.timeout`. */
+export class WorkTimeout extends Error {
+  /** @param {number} timeoutMs */
+  constructor(timeoutMs) {
+    super(`the handler exceeded the work timeout of ${timeoutMs} ms`);
+    this.name = 'TimeoutError';
+  }
+}
+
 /**
  * Returns the result of a record whose handler threw this, and the text to log if it was unexpected. Anything can be thrown, including
  * objects that throw when they are read.
  * @param {string} receipt
  * @param {any} error
- * @returns {{ said: Verdict, unexpected?: string }}
+ * @returns {{ said: Verdict, unexpected?: string, warning?: string }}
  */
 export function failed(receipt, error) {
   try {
     // Node's own functions wrap the reason of an aborted signal.
     if (error instanceof Release || error?.cause instanceof Release) return { said: { back: [receipt] } };
+    const timeout = [error, error?.cause].find((thrown) => thrown instanceof WorkTimeout);
     const reason = reasonOf(error);
     if (error instanceof DeadLetter) return { said: { dead: [receipt], reason } };
-    if (error instanceof Retry) {
-      return { said: { retry: [receipt], reason, delayMs: DELAY[0](error.delayMs) ? Number(error.delayMs) : undefined } };
-    }
+    if (error instanceof Retry) return retried(receipt, reason, error.delayMs);
+    if (timeout) return { said: { retry: [receipt], reason: timeout.message } };
     const stack = typeof error?.stack === 'string' ? error.stack : '';
     return { said: { retry: [receipt], reason }, unexpected: stack.includes(reason) ? stack : `${reason}\n${stack}`.trim() };
   } catch {
     const reason = `${typeof error}: the handler threw a value that cannot be read`;
     return { said: { retry: [receipt], reason }, unexpected: reason };
   }
+}
+
+/**
+ * Uses the longest delay that brokers accept, up to the requested one. An error would lead to a retry within seconds.
+ * @param {string} receipt
+ * @param {string} reason
+ * @param {unknown} requestedMs
+ */
+function retried(receipt, reason, requestedMs) {
+  const said = { retry: [receipt], reason };
+  if (!ANY_DELAY[0](requestedMs)) return { said };
+  if (DELAY[0](requestedMs)) return { said: { ...said, delayMs: Number(requestedMs) } };
+  const warning = `a retry can be delayed by at most one day: using ${DELAY_MAX_MS} ms instead of ${requestedMs} ms`;
+  return { said: { ...said, delayMs: DELAY_MAX_MS }, warning };
 }
 
 /** Describes what a handler threw: its type, then its message. `Retry` and `DeadLetter` carry a reason of their own. @param {any} error */

@@ -2,6 +2,7 @@
 //
 // Each of its lanes has one record at a time. What became of it travels with the request for the next one.
 
+import { ABANDONED, HandlerCall } from './call.js';
 import { OutcomeUnknown, Unavailable, refusedWith } from './errors.js';
 import { MILLISECONDS, WHOLE, checked, shown } from './options.js';
 import { joined, left, madeUpName, unlessEnding } from './process.js';
@@ -17,7 +18,8 @@ import { Release, WAIT, Work, failed } from './work.js';
 /** @typedef {import('./work.js').Verdict} Verdict */
 
 /**
- * A record as a handler gets it. `signal` is aborted when the worker begins to stop; throwing its reason releases the record.
+ * A record as a handler gets it. `signal` is aborted when the worker begins to stop; throwing its reason releases the record. It is also
+ * aborted when the work timeout expires; throwing that reason fails the attempt.
  * @template [T=any]
  * @typedef {TakenRecord<T> & { readonly signal: AbortSignal }} Job
  */
@@ -26,7 +28,8 @@ import { Release, WAIT, Work, failed } from './work.js';
  * How a worker works.
  * @typedef {object} WorkOptions
  * @property {number} [concurrency] How many records are worked on at a time (1).
- * @property {number} [workTimeoutMs] Longest time for one record (an hour); after that it may be redelivered to another worker.
+ * @property {number} [workTimeoutMs] Longest time for one record (an hour). Then `record.signal` is aborted, and after a further
+ *   visibility timeout the attempt fails.
  * @property {number} [workMaxMs] The former name of `workTimeoutMs`.
  * @property {number} [waitMs] Longest wait of one request for a record (2 s). A worker that has none stops after it at the latest.
  * @property {AbortSignal} [signal] Ends the worker.
@@ -57,8 +60,6 @@ const RELEASE_TIMEOUT_MS = 4_000;
 const RETRY_WINDOW_MS = 2_000;
 /** The pause between those requests. */
 const OUTAGE_PAUSE_MS = 500;
-/** Takes the place of a handler's outcome when the grace period is over. */
-const ABANDONED = Symbol('abandoned');
 
 /** See the head of the file. */
 export class Worker {
@@ -67,7 +68,7 @@ export class Worker {
   #options;
   #renewals;
   #isStopping = false;
-  /** The handlers that run. @type {Set<{ abort: AbortController, abandon: () => void }>} */
+  /** The handlers that run. @type {Set<HandlerCall>} */
   #running = new Set();
   /** Until a broker has responded, silence is more likely a wrong address than an outage. */
   #hasConnected = false;
@@ -92,7 +93,7 @@ export class Worker {
     this.#options = { concurrency: 1, workMaxMs: 3_600_000, waitMs: 2_000, ...checked('work', options, OPTIONS) };
     this.#work = new Work(transport, topic, group, madeUpName());
     this.#handler = handler;
-    this.#renewals = new Renewals(this.#work, this.#options.workTimeoutMs ?? this.#options.workMaxMs);
+    this.#renewals = new Renewals(this.#work);
     /** How long it may delay the end of the process. */
     this.leaveMs = Number(this.#options.gracePeriodMs ?? GRACE_PERIOD_MS) + RELEASE_TIMEOUT_MS;
   }
@@ -127,11 +128,11 @@ export class Worker {
   /** Starts no further record, notifies the handlers, and begins the grace period. @param {number} [defaultGraceMs] */
   #stop(defaultGraceMs) {
     this.#isStopping = true;
-    for (const { abort } of this.#running) abort.abort(new Release('the worker is stopping'));
+    for (const call of this.#running) call.notify(new Release('the worker is stopping'));
     const graceMs = this.#options.gracePeriodMs ?? defaultGraceMs;
     if (graceMs === undefined) return;
     this.#graceTimer ??= setTimeout(() => {
-      for (const { abandon } of this.#running) abandon();
+      for (const call of this.#running) call.abandon();
       this.#graceTimer = setTimeout(this.#giveUp, RELEASE_TIMEOUT_MS);
     }, graceMs);
   }
@@ -201,16 +202,25 @@ export class Worker {
     /** @type {Verdict} */
     let said = { done: [receipt] };
     let result;
+    const name = `record ${offset} of partition ${partition}`;
+    const call = new HandlerCall();
+    const run = () => this.#run(call, record, name, work);
     try {
       const spans = spansOf(work.transport, work.topic, work.group);
-      result = await (spans ? spans.process(record, () => this.#call(record)) : this.#call(record));
+      result = await (spans ? spans.process(record, run) : run());
     } catch (error) {
       const failure = failed(receipt, error);
       said = failure.said;
-      if (failure.unexpected) work.say(`record ${offset} of partition ${partition} failed on attempt ${attempt}: ${failure.unexpected}`);
+      if (failure.warning) work.say(`${name}: ${failure.warning}`);
+      if (failure.unexpected) work.say(`${name} failed on attempt ${attempt}: ${failure.unexpected}`);
     }
-    if (result === ABANDONED) work.say(`releasing unfinished record ${offset} of partition ${partition}: the worker is stopping`);
+    if (result === ABANDONED) {
+      const hung = `the handler of ${name} has not ended: its attempt fails, and its result will be ignored`;
+      work.say(call.timeout ? hung : `releasing unfinished ${name}: the worker is stopping`);
+    }
     if (result === ABANDONED || isGenerator(result)) said = { back: [receipt] };
+    // A release counts no attempt, so a record that always times out would never be dead-lettered.
+    if (said.back && call.timeout) said = { retry: [receipt], reason: call.timeout.message };
     const still = await this.#renewals.end(receipt, !said.done);
     if (isGenerator(result)) {
       // If this fails, the record is redelivered after its acknowledgement timeout.
@@ -220,19 +230,23 @@ export class Worker {
     return still ? said : undefined;
   }
 
-  /** Calls the handler; resolves to `ABANDONED` if the grace period ends first. @param {TakenRecord} record */
-  async #call(record) {
-    const running = { abort: new AbortController(), abandon: () => {} };
-    // Not enumerable: handlers copy, serialize and publish records.
-    const job = /** @type {Job} */ (Object.defineProperty(record, 'signal', { value: running.abort.signal }));
-    this.#running.add(running);
+  /**
+   * Calls the handler; resolves to `ABANDONED` if the worker stops waiting for it.
+   * @param {HandlerCall} call
+   * @param {TakenRecord} record
+   * @param {string} name
+   * @param {Work} work
+   */
+  async #run(call, record, name, work) {
+    const timeoutMs = Number(this.#options.workTimeoutMs ?? this.#options.workMaxMs);
+    const onTimeout = () => work.say(`${name} takes longer than ${timeoutMs} ms: it may be redelivered`);
+    /** @param {AbortSignal} signal Not enumerable: handlers copy, serialize and publish records. */
+    const handle = (signal) => this.#handler(/** @type {Job} */ (Object.defineProperty(record, 'signal', { value: signal })));
+    this.#running.add(call);
     try {
-      return await new Promise((resolve, reject) => {
-        running.abandon = () => resolve(ABANDONED);
-        Promise.resolve(this.#handler(job)).then(resolve, reject);
-      });
+      return await call.run(handle, { timeoutMs, graceMs: work.ackWaitMs, onTimeout });
     } finally {
-      this.#running.delete(running);
+      this.#running.delete(call);
     }
   }
 }

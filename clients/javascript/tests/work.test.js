@@ -8,7 +8,7 @@ import { createInterface } from 'node:readline';
 import { after, before, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
-import { Client, Dead, Retry } from 'pubsub-client';
+import { Client, Dead, Release, Retry } from 'pubsub-client';
 import { Cluster, eventually } from './cluster.js';
 import { Proxy } from './proxy.js';
 
@@ -358,4 +358,68 @@ test('every group name that a broker accepts works in every call', options, asyn
 test('a delay of zero publishes at once', options, async () => {
   const producer = client.producer(await topicOf(['first']), { delayMs: 0 });
   assert.equal((await producer.publish('second')).offset, 1);
+});
+
+const TIMED_OUT = 'the handler exceeded the work timeout of 200 ms';
+
+test('a hung handler stops neither other records nor its worker', options, async () => {
+  const topic = await topicOf(['hangs', 'good']);
+  await client.admin.alterGroup(groupOf(topic), topic, { ack_wait_ms: 1_000, max_attempts: 2 });
+  const calls = [];
+  const handle = (record) => {
+    calls.push(record);
+    return record.value === 'hangs' ? new Promise(() => {}) : undefined;
+  };
+  const stop = working(topic, handle, { workTimeoutMs: 200, waitMs: 200 });
+  assert.equal((await dead(topic)).headers['dead-letter-reason'], TIMED_OUT);
+  await allFinished(topic, 2);
+  await stop();
+  const seen = calls.map(({ value, attempt, signal }) => `${value} ${attempt} ${signal.reason?.name}`);
+  assert.deepEqual(seen.sort(), ['good 1 undefined', 'hangs 1 TimeoutError', 'hangs 2 TimeoutError']);
+});
+
+for (const [how, handle] of Object.entries({
+  'passes its signal on': ({ signal }) => sleep(30_000, undefined, { signal }),
+  'releases the record': ({ signal }) => once(signal, 'abort').then(() => Promise.reject(new Release())),
+})) {
+  test(`the work timeout fails the attempt of a handler that ${how}`, options, async () => {
+    const topic = await topicOf(['slow']);
+    await client.admin.alterGroup(groupOf(topic), topic, { max_attempts: 1 });
+    const stop = working(topic, handle, { workTimeoutMs: 200, waitMs: 200 });
+    assert.equal((await dead(topic)).headers['dead-letter-reason'], TIMED_OUT);
+    await stop();
+  });
+}
+
+test('a handler that returns soon after the work timeout is acknowledged', options, async () => {
+  const topic = await topicOf(['slow']);
+  const stop = working(topic, ({ signal }) => once(signal, 'abort'), { workTimeoutMs: 200, waitMs: 200 });
+  await allFinished(topic, 1);
+  await stop();
+});
+
+test('a work timeout beyond the range of timers does not expire at once', options, async () => {
+  const topic = await topicOf(['job']);
+  const aborted = [];
+  // Node runs a timer that is out of range after 1 ms, and so before this one.
+  const handle = ({ signal }) => sleep(5).then(() => aborted.push(signal.aborted));
+  const stop = working(topic, handle, { workTimeoutMs: Infinity, waitMs: 200 });
+  await allFinished(topic, 1);
+  await stop();
+  assert.deepEqual(aborted, [false]);
+});
+
+test('a retry delay of two days becomes one day, with a warning', options, async () => {
+  const topic = await topicOf(['job']);
+  const abort = new AbortController();
+  const handle = () => {
+    abort.abort();
+    throw new Retry('closed for the weekend', { delayMs: 2 * 86_400_000 });
+  };
+  await client.work(topic, groupOf(topic), handle, { signal: abort.signal });
+  const jobs = [];
+  for await (const job of client.admin.jobs(groupOf(topic), topic)) jobs.push(job);
+  const seen = jobs.map((job) => [job.lastError, Math.round((job.nextAttemptMs - Date.now()) / 3_600_000)]);
+  assert.deepEqual(seen, [['closed for the weekend', 24]]);
+  assert.match(lines.join('\n'), /at most one day: using 86400000 ms instead of 172800000 ms/);
 });

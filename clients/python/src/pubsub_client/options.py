@@ -110,7 +110,7 @@ class WorkSettings:
 
     #: How many records are worked on at a time.
     workers: int = 1
-    #: Longest work on one record: it is kept for so long, and then others may get it.
+    #: Longest work on one record. Then `record.stopping` is set, and after a further visibility timeout the attempt fails.
     work_max: float = 3600.0
     #: Longest wait of one request for a record. A worker that has none stops after it at the latest.
     wait: float = 2.0

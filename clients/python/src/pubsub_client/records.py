@@ -84,7 +84,7 @@ class Stopping(Protocol):
     """An `Event` of threading or of asyncio."""
 
     def set(self) -> None:
-        """Announce that the worker is stopping."""
+        """Announce that the handler should stop."""
 
 
 @dataclass(frozen=True)
@@ -107,7 +107,10 @@ class TakenRecord(Record):
 
     @property
     def stopping(self) -> Any:
-        """Set when the worker begins to stop: a `threading.Event`, or an `asyncio.Event` with `AsyncClient`. Only `work` sets it."""
+        """Set by `work` when the worker begins to stop, or when the work timeout expires.
+
+        A `threading.Event`, or an `asyncio.Event` with `AsyncClient`.
+        """
         return getattr(self, "_stopping", None) or threading.Event()
 
     def __getstate__(self) -> dict[str, Any]:
@@ -115,7 +118,7 @@ class TakenRecord(Record):
 
 
 def with_stopping(record: TakenRecord, stopping: Stopping) -> TakenRecord:
-    """Attach the event of the record's worker."""
+    """Attach the event that asks the record's handler to stop."""
     object.__setattr__(record, "_stopping", stopping)
     return record
 

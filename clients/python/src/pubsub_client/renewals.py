@@ -19,7 +19,6 @@ _LOOK_EVERY = 0.1
 class _Held:
     """A record that is worked on."""
 
-    begun: float
     renewed: float
     interval: float
 
@@ -27,18 +26,16 @@ class _Held:
 class Renewals(Beside):
     """Renews the records that a worker has, each every third of the time in which it must be heard of."""
 
-    def __init__(self, work: Work, work_max: float) -> None:
+    def __init__(self, work: Work) -> None:
         # Which broker the worker asks next is not for renewals to decide.
         self._work = work.fork()
-        self._work_max = work_max
         self._held: dict[str, _Held] = {}
         self._sending = Turn()
         self._ended = False
 
     def begin(self, receipt: str, ack_wait: float) -> None:
         """Renew a record from now on: it is worked on."""
-        now = time.monotonic()
-        self._held[receipt] = _Held(now, now, ack_wait / 3)
+        self._held[receipt] = _Held(time.monotonic(), ack_wait / 3)
 
     def end(self, receipt: str, failed: bool) -> Steps[bool]:
         """Stop to renew a record; return whether it still was this worker's, as far as known."""
@@ -69,15 +66,8 @@ class Renewals(Beside):
     def _renew(self, now: float, interval: float) -> Steps[None]:
         receipts = []
         for receipt, held in list(self._held.items()):
-            if now - held.begun < self._work_max:
-                held.renewed = now
-                receipts.append(receipt)
-            elif held.renewed < now:
-                _LOG.warning(
-                    "record %s of %s takes longer than %s s: it may be redelivered", receipt, self._work.topic, self._work_max
-                )
-                # It is told once, and never due again.
-                held.renewed = float("inf")
+            held.renewed = now
+            receipts.append(receipt)
         if not receipts:
             return
         try:

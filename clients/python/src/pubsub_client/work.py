@@ -27,14 +27,14 @@ _REASON_MAX = 256
 
 class Retry(Exception):
     """Raised by a handler: the record is to be tried again, after so many seconds if `delay` is given, and otherwise after the
-    group's backoff."""
+    group's backoff. A delay of more than a day is shortened to one day, with a warning."""
 
     #: For subclasses that do not call this constructor.
     delay: Optional[float] = None
 
     def __init__(self, reason: str = "", *, delay: Optional[float] = None) -> None:
         if delay is not None:
-            checks.seconds("delay", delay, _DELAY_MAX)
+            checks.seconds("delay", delay)
         super().__init__(reason)
         self.delay = delay
 
@@ -66,6 +66,14 @@ def reason_of(error: BaseException) -> str:
     return text if type(error) in (Retry, Dead) else f"{kind}: {text}"
 
 
+def _delay_of(retry: Retry) -> Optional[float]:
+    """Return the longest delay that brokers accept, up to the requested one. An error would lead to a retry within seconds."""
+    if retry.delay is not None and retry.delay > _DELAY_MAX:
+        _LOG.warning("a retry can be delayed by at most one day: using %s s instead of %s s", _DELAY_MAX, retry.delay)
+        return _DELAY_MAX
+    return retry.delay
+
+
 @dataclass(frozen=True)
 class Verdict:
     """What became of records."""
@@ -91,7 +99,7 @@ class Verdict:
         reason = reason_of(error)
         if isinstance(error, Dead):
             return Verdict({"dead": [receipt]}, reason)
-        return Verdict({"retry": [receipt]}, reason, error.delay if isinstance(error, Retry) else None)
+        return Verdict({"retry": [receipt]}, reason, _delay_of(error) if isinstance(error, Retry) else None)
 
     def wire(self) -> dict[str, Any]:
         """Return it as a broker takes it."""

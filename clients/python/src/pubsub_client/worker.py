@@ -5,11 +5,12 @@ Each of its lanes has one record at a time. The result travels with the request 
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import math
 import threading
 import time
+from dataclasses import dataclass
+from functools import partial
 from typing import Callable, Optional
 
 import httpx
@@ -17,6 +18,7 @@ import httpx
 from . import handlers
 from .errors import OutcomeUnknown, PubsubError, ReceiptExpired, Unavailable
 from .handlers import Call, Raised
+from .lanes import Lane, TaskLane, ThreadLane
 from .member import own_name
 from .options import WorkSettings
 from .records import Stopping, TakenRecord, with_stopping
@@ -36,6 +38,25 @@ _RETRY_WINDOW = 2.0
 _OUTAGE_PAUSE = 0.5
 #: Seconds for releasing unfinished records after the grace period.
 _RELEASE_TIMEOUT = 4.0
+#: A thread cannot be killed. The worker ends once its hung threads outnumber its lanes by more than this.
+_HUNG_THREADS_MAX = 100
+
+
+@dataclass
+class _Job:
+    """A record whose handler runs. The deadlines are in `time.monotonic`."""
+
+    record: TakenRecord
+    stopping: Stopping
+    #: When the work timeout expires, and the handler is notified.
+    notify_at: float
+    #: When the worker stops waiting for the handler.
+    abandon_at: float
+    has_timed_out: bool = False
+
+
+class _Abandoned(Exception):
+    """The worker stopped waiting for a lane's handler, and reported the result itself."""
 
 
 class WorkerCore:
@@ -51,13 +72,16 @@ class WorkerCore:
         #: The error that ended the worker, if any.
         self.failure: Optional[BaseException] = None
         #: The lanes that the worker waits for.
-        self.lanes: set[int] = set()
+        self.lanes: set[Lane] = set()
+        #: The lanes that were replaced because their handler did not end.
+        self._hung: list[Lane] = []
         self._work = Work(transport, topic, group, own_name())
         self._handler = handler
-        self.renewals = Renewals(self._work, settings.work_max)
+        self.renewals = Renewals(self._work)
         self._ending = False
-        #: The receipt of each lane whose handler runs. Whoever removes one, the lane or `abandon`, reports its result.
-        self._running: dict[int, str] = {}
+        #: The job of each lane whose handler runs. Whoever removes a job reports its result.
+        self._running: dict[Lane, _Job] = {}
+        self._removing = threading.Lock()
         #: Until a broker has responded, silence is more likely a wrong address than an outage.
         self._has_connected = False
         self._is_disconnected = False
@@ -72,29 +96,78 @@ class WorkerCore:
         self.failure = self.failure or error
         self._ending = True
 
-    def until_stopping(self) -> Steps[None]:
-        """Wait until the worker is to stop."""
+    def supervise(self, new_lane: Callable[[], Lane]) -> Steps[None]:
+        """Start the lanes, and enforce the work timeout until the worker is to stop."""
+        for _ in range(self.settings.workers):
+            self._start(new_lane())
         while not self.is_stopping:
             yield Pause(_CHECK_EVERY)
+            self._enforce_timeouts(new_lane)
 
-    def drain(self, stopping: Stopping) -> Steps[None]:
+    def drain(self, new_lane: Callable[[], Lane]) -> Steps[None]:
         """Notify the handlers, and wait for the lanes until the grace period ends."""
         self._ending = True
-        stopping.set()
+        for job in self._running.copy().values():
+            job.stopping.set()
         began = time.monotonic()
-        while self.lanes and time.monotonic() - began < self._grace_period():
+        while self._has_running_lanes() and time.monotonic() - began < self._grace_period():
             yield Pause(_CHECK_EVERY)
+            self._enforce_timeouts(new_lane)
+
+    def _start(self, lane: Lane, inherited: Optional[str] = None) -> None:
+        self.lanes.add(lane)
+        lane.start(self._lane(lane, inherited), self.fail)
+
+    def _has_running_lanes(self) -> bool:
+        return any(lane.is_running() for lane in self.lanes)
+
+    def _enforce_timeouts(self, new_lane: Callable[[], Lane]) -> None:
+        now = time.monotonic()
+        for lane, job in self._running.copy().items():
+            if now >= job.notify_at and not job.has_timed_out:
+                job.has_timed_out = True
+                _LOG.warning("%s takes longer than %s s: it may be redelivered", _name_of(job.record), self.settings.work_max)
+                job.stopping.set()
+            # The lane may have begun its next job since the copy was made.
+            if now >= job.abandon_at and self._remove(lane, job):
+                self._replace(lane, job, new_lane())
+
+    def _remove(self, lane: Lane, job: _Job) -> bool:
+        """Take a job from its lane. Return False if another thread has done so."""
+        with self._removing:
+            if self._running.get(lane) is not job:
+                return False
+            del self._running[lane]
+            return True
+
+    def _replace(self, lane: Lane, job: _Job, successor: Lane) -> None:
+        """Give the place of a lane whose handler does not end to a new lane."""
+        _LOG.warning("the handler of %s has not ended: its attempt fails, and its result will be ignored", _name_of(job.record))
+        self._hung = [hung for hung in self._hung if hung.is_running()]
+        self._hung.append(lane)
+        self.lanes.discard(lane)
+        lane.cancel()
+        if len(self._hung) > self.settings.workers + _HUNG_THREADS_MAX:
+            self.fail(PubsubError(f"{len(self._hung)} handlers still run after their work timeout: restart the process to end them"))
+        self._start(successor, inherited=job.record.receipt)
+
+    def _timed_out(self, receipt: str) -> Verdict:
+        return Verdict({"retry": [receipt]}, f"the handler exceeded the work timeout of {self.settings.work_max:g} s")
 
     def _grace_period(self) -> float:
         if self.settings.grace_period is not None:
             return self.settings.grace_period
         return GRACE_PERIOD if self.block.is_signalled else math.inf
 
-    def abandon(self) -> dict[int, str]:
-        """Stop waiting for the handlers that still run; return their receipts by lane."""
-        abandoned = {lane: receipt for lane in list(self._running) if (receipt := self._running.pop(lane, None))}
-        self.lanes.difference_update(abandoned)
-        return abandoned
+    def abandon(self) -> list[str]:
+        """Stop waiting for the handlers that still run; return their receipts."""
+        receipts = []
+        for lane, job in self._running.copy().items():
+            if self._remove(lane, job):
+                self.lanes.discard(lane)
+                lane.cancel()
+                receipts.append(job.record.receipt)
+        return receipts
 
     def release(self, receipts: list[str]) -> Steps[None]:
         """Return unfinished records to the group. The other lanes get time to report their results, and to return what they receive."""
@@ -107,20 +180,28 @@ class WorkerCore:
             yield from self._work.ack(Verdict({"back": receipts}), patience=_RELEASE_TIMEOUT / 2)
         except PubsubError as error:
             _LOG.warning("could not release the records; they are redelivered after their visibility timeout: %s", error)
-        while self.lanes and time.monotonic() < end:
+        while self._has_running_lanes() and time.monotonic() < end:
             yield Pause(_CHECK_EVERY)
 
-    def lane(self, number: int, stopping: Stopping) -> Steps[None]:
-        """Take and process records, one at a time, until the worker is to stop."""
+    def _lane(self, lane: Lane, inherited: Optional[str]) -> Steps[None]:
+        """Take and process records, one at a time, until the worker is to stop or abandons this lane.
+
+        `inherited` is the receipt of the record whose handler hangs in the lane that this one replaces.
+        """
         work = self._work.fork()
         result: Optional[Verdict] = None
+        if inherited and (yield from self.renewals.end(inherited, failed=True)):
+            result = self._timed_out(inherited)
         while not self.is_stopping:
             records = yield from self._take(work, result)
             if records is None:
                 continue
             result = None
             for record in records:
-                result = yield from self._handle(number, with_stopping(record, stopping), work.ack_wait)
+                try:
+                    result = yield from self._handle(lane, record, work.ack_wait)
+                except _Abandoned:
+                    return
         if result:
             try:
                 yield from work.ack(result)
@@ -145,34 +226,43 @@ class WorkerCore:
         self._has_connected, self._is_disconnected = True, False
         return records
 
-    def _handle(self, lane: int, record: TakenRecord, ack_wait: float) -> Steps[Optional[Verdict]]:
+    def _handle(self, lane: Lane, record: TakenRecord, ack_wait: float) -> Steps[Optional[Verdict]]:
         """Process a record, and return the result to report."""
         receipt = record.receipt
-        # Before the check, so that `abandon` cannot miss a handler that is about to start.
-        self._running[lane] = receipt
+        notify_at = time.monotonic() + self.settings.work_max
+        stopping = lane.new_event()
+        job = _Job(with_stopping(record, stopping), stopping, notify_at, notify_at + ack_wait)
+        # Before the check, so that `drain` and `abandon` cannot miss a handler that is about to start.
+        self._running[lane] = job
         if self.is_stopping:
-            return Verdict({"back": [receipt]}) if self._running.pop(lane, None) else None
+            return Verdict({"back": [receipt]}) if self._remove(lane, job) else None
         self.renewals.begin(receipt, ack_wait)
         call = Call(lambda: self._handler(record))
         spans = spans_of(self._work.transport, self._work.topic, self._work.group)
         outcome = (yield from spans.process(record, call)) if spans else (yield call)
-        if self._running.pop(lane, None) is None:
-            return None
+        if not self._remove(lane, job):
+            raise _Abandoned
         error = outcome.error if isinstance(outcome, Raised) else None
         if error is not None:
             _log_failure(record, error)
-        still_held = yield from self.renewals.end(receipt, failed=error is not None)
-        return Verdict.of(receipt, error) if still_held else None
+        if not (yield from self.renewals.end(receipt, failed=error is not None)):
+            return None
+        # A release counts no attempt, so a record that always times out would never be dead-lettered.
+        if job.has_timed_out and isinstance(error, Release):
+            return self._timed_out(receipt)
+        return Verdict.of(receipt, error)
+
+
+def _name_of(record: TakenRecord) -> str:
+    return f"record {record.offset} of partition {record.partition} of {record.topic}"
 
 
 def _log_failure(record: TakenRecord, error: BaseException) -> None:
     expected = isinstance(error, (Retry, Dead, Release))
     _LOG.log(
         logging.INFO if expected else logging.WARNING,
-        "record %s of partition %s of %s failed on attempt %s: %s",
-        record.offset,
-        record.partition,
-        record.topic,
+        "%s failed on attempt %s: %s",
+        _name_of(record),
         record.attempt,
         reason_of(error),
         exc_info=None if expected else error,
@@ -181,68 +271,41 @@ def _log_failure(record: TakenRecord, error: BaseException) -> None:
 
 def work(core: WorkerCore, http: httpx.Client) -> None:
     """Run a worker until it is to stop. Its lanes are threads, which signals do not interrupt."""
-    stopping = threading.Event()
-
-    def lane(number: int) -> None:
-        core.lanes.add(number)
-        try:
-            run(core.lane(number, stopping), http)
-        except BaseException as error:
-            core.fail(error)
-        finally:
-            core.lanes.discard(number)
-
+    new_lane = partial(ThreadLane, http)
     core.block.enter()
     try:
         core.renewals.start(http)
-        for number in range(core.settings.workers):
-            threading.Thread(target=lane, args=(number,), name=f"pubsub-worker-{number}", daemon=True).start()
-        run(core.until_stopping(), http)
+        run(core.supervise(new_lane), http)
     finally:
         with core.block.exit():
             try:
-                run(core.drain(stopping), http)
+                run(core.drain(new_lane), http)
             finally:
                 # A second Ctrl-C ends the grace period early.
                 core.renewals.stop()
-                run(core.release(list(core.abandon().values())), http)
+                run(core.release(core.abandon()), http)
     if core.failure:
         raise core.failure
 
 
 async def work_async(core: WorkerCore, http: httpx.AsyncClient) -> None:
     """As `work`, with tasks as lanes."""
-    stopping = asyncio.Event()
-
-    async def lane(number: int) -> None:
-        core.lanes.add(number)
-        try:
-            await run_async(core.lane(number, stopping), http)
-        except Exception as error:
-            core.fail(error)
-        finally:
-            core.lanes.discard(number)
-
-    tasks: list[asyncio.Task[None]] = []
+    new_lane = partial(TaskLane, http)
     core.block.enter_async()
     try:
         core.renewals.start_async(http)
-        tasks = [asyncio.ensure_future(lane(number)) for number in range(core.settings.workers)]
-        await run_async(core.until_stopping(), http)
+        await run_async(core.supervise(new_lane), http)
     finally:
         async with core.block.exit_async(warn=False):
             try:
-                await run_async(core.drain(stopping), http)
+                await run_async(core.drain(new_lane), http)
             finally:
                 # A second cancellation ends the grace period early.
-                abandoned = core.abandon()
-                for number in abandoned:
-                    tasks[number].cancel()
                 try:
-                    await run_async(core.release(list(abandoned.values())), http)
+                    await run_async(core.release(core.abandon()), http)
                 finally:
-                    for task in tasks:
-                        task.cancel()
+                    for lane in core.lanes:
+                        lane.cancel()
                     core.renewals.stop()
     if core.failure:
         raise core.failure
