@@ -214,13 +214,8 @@ export class Worker {
       if (failure.warning) work.say(`${name}: ${failure.warning}`);
       if (failure.unexpected) work.say(`${name} failed on attempt ${attempt}: ${failure.unexpected}`);
     }
-    if (result === ABANDONED) {
-      const hung = `the handler of ${name} has not ended: its attempt fails, and its result will be ignored`;
-      work.say(call.timeout ? hung : `releasing unfinished ${name}: the worker is stopping`);
-    }
+    if (result === ABANDONED) work.say(`releasing unfinished ${name}: the worker is stopping`);
     if (result === ABANDONED || isGenerator(result)) said = { back: [receipt] };
-    // A release counts no attempt, so a record that always times out would never be dead-lettered.
-    if (said.back && call.timeout) said = { retry: [receipt], reason: call.timeout.message };
     const still = await this.#renewals.end(receipt, !said.done);
     if (isGenerator(result)) {
       // If this fails, the record is redelivered after its acknowledgement timeout.
@@ -231,7 +226,7 @@ export class Worker {
   }
 
   /**
-   * Calls the handler; resolves to `ABANDONED` if the worker stops waiting for it.
+   * Calls the handler; resolves to `ABANDONED` if the grace period ends before the handler and its work timeout do.
    * @param {HandlerCall} call
    * @param {TakenRecord} record
    * @param {string} name
@@ -244,7 +239,13 @@ export class Worker {
     const handle = (signal) => this.#handler(/** @type {Job} */ (Object.defineProperty(record, 'signal', { value: signal })));
     this.#running.add(call);
     try {
-      return await call.run(handle, { timeoutMs, graceMs: work.ackWaitMs, onTimeout });
+      const result = await call.run(handle, { timeoutMs, graceMs: work.ackWaitMs, onTimeout });
+      if (result !== ABANDONED || !call.timeout) return result;
+      work.say(`the handler of ${name} has not ended: its attempt fails, and its result will be ignored`);
+      throw call.timeout;
+    } catch (error) {
+      // A release counts no attempt, so a record that always times out would never be dead-lettered.
+      throw call.timeout && failed('', error).said.back ? call.timeout : error;
     } finally {
       this.#running.delete(call);
     }

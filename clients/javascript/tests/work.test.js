@@ -364,7 +364,7 @@ const TIMED_OUT = 'the handler exceeded the work timeout of 200 ms';
 
 test('a hung handler stops neither other records nor its worker', options, async () => {
   const topic = await topicOf(['hangs', 'good']);
-  await client.admin.alterGroup(groupOf(topic), topic, { ack_wait_ms: 1_000, max_attempts: 2 });
+  await client.admin.alterGroup(groupOf(topic), topic, { ack_wait_ms: 3_000, max_attempts: 2 });
   const calls = [];
   const handle = (record) => {
     calls.push(record);

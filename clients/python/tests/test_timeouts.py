@@ -22,7 +22,7 @@ def never():
 
 
 def test_a_hung_handler_stops_neither_other_records_nor_its_worker(client, topic, never):
-    client.admin.alter_group(group_of(topic), topic, ack_wait_ms=1_000, max_attempts=2)
+    client.admin.alter_group(group_of(topic), topic, ack_wait_ms=3_000, max_attempts=2)
     client.producer(topic).publish_many(["hangs", "good"])
     calls = []
 
@@ -39,7 +39,7 @@ def test_a_hung_handler_stops_neither_other_records_nor_its_worker(client, topic
 
 
 def test_a_hung_async_handler_is_notified_and_then_cancelled(cluster, client, topic):
-    client.admin.alter_group(group_of(topic), topic, ack_wait_ms=1_000, max_attempts=1)
+    client.admin.alter_group(group_of(topic), topic, ack_wait_ms=3_000, max_attempts=1)
     client.producer(topic).publish_many(["hangs", "good"])
     stop = threading.Event()
     seen = []
@@ -94,6 +94,29 @@ def test_a_hung_handler_does_not_keep_a_stopping_worker_alive(client, topic, nev
     client.work(topic, group_of(topic), handle, stop=stop, work_timeout=0.2)
     assert finished(client, topic) == 0
     assert eventually("it is retried", lambda: redelivered(client, topic) or None) == [("hangs", 2)]
+
+
+def test_the_end_of_the_grace_period_fails_an_attempt_that_has_timed_out(client, topic, never):
+    client.admin.alter_group(group_of(topic), topic, max_attempts=1)
+    client.producer(topic).publish("hangs")
+    stop = threading.Event()
+
+    def handle(record):
+        assert record.stopping.wait(20)
+        stop.set()
+        never.wait()
+
+    client.work(topic, group_of(topic), handle, stop=stop, work_timeout=0.2, grace_period=0.1)
+    assert dead(client, topic).headers["dead-letter-reason"] == REASON
+
+
+def test_the_event_of_a_finished_record_is_set_only_when_its_worker_stops(client, topic):
+    client.producer(topic).publish("job")
+    events = []
+    with working(client, topic, lambda record: events.append(record.stopping), wait=0.2):
+        all_finished(client, topic, 1)
+        assert not events[0].is_set()
+    assert events[0].is_set()
 
 
 def test_a_worker_ends_before_hung_threads_exhaust_its_process(client, topic, never, monkeypatch):

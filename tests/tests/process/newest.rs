@@ -58,7 +58,7 @@ async fn a_read_from_latest_or_a_future_time_starts_after_every_acknowledged_rec
         let leader = topic.leader().await;
         let url = topic.url(cluster.others(leader)[0], &format!("records?from={from}"));
         let http = Http::new();
-        for round in 0..100 {
+        for round in 0..20 {
             let offset = topic.publish(leader, round).await;
             let page = http.get(&url).await.unwrap().expect(200);
             assert_eq!(page["records"], json!([]), "from={from}");

@@ -1,6 +1,6 @@
 """Connection pools that stay usable after a fork, in more than one event loop, and with hundreds of concurrent requests.
 
-Each request borrows a pool of its own. At the start and the end of every request, an httpx pool checks all its connections under one
+Each request borrows a pool that holds one connection. At the start and the end of every request, an httpx pool checks all its connections under one
 lock, and closes the idle ones if it has more than 20. In a busy process with hundreds of threads, a shared pool would delay a renewal or a
 heartbeat for seconds.
 """
@@ -21,7 +21,7 @@ from .steps import runtime
 
 #: Idle connections are closed before brokers close them: one that a broker has just closed would cost an attempt.
 _IDLE_SECONDS_MAX = 5.0
-_LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=20, keepalive_expiry=_IDLE_SECONDS_MAX)
+_LIMITS = httpx.Limits(keepalive_expiry=_IDLE_SECONDS_MAX)
 
 _Pool = TypeVar("_Pool", httpx.HTTPTransport, httpx.AsyncHTTPTransport)
 
@@ -36,39 +36,38 @@ def _tls_context(ca_file: str | None) -> ssl.SSLContext:
 
 
 class _Pools(Generic[_Pool]):
-    """The pools that requests borrow. It needs no lock, because each operation on a deque or a set is atomic."""
+    """The pools that requests borrow. It needs no lock, because each operation on its collections is atomic."""
 
     def __init__(self, kind: type[_Pool], tls: ssl.SSLContext) -> None:
         self._kind: type[_Pool] = kind
         self._tls = tls
         self._open: set[_Pool] = set()
-        #: With the time at which each was returned, oldest first.
-        self._idle: deque[tuple[float, _Pool]] = deque()
+        #: By address, with the time at which each was returned, oldest first.
+        self._idle: dict[tuple[str, bytes], deque[tuple[float, _Pool]]] = {}
 
-    def borrow(self) -> _Pool:
-        """Return the pool that was used last, so that surplus ones expire."""
+    def borrow(self, url: httpx.URL) -> tuple[_Pool, Callable[[], None]]:
+        """Return a pool for an address, and the function that gives it back. It is the one used last, so that surplus ones expire."""
+        idle = self._idle.setdefault((url.scheme, url.netloc), deque())
         try:
-            return self._idle.pop()[1]
+            _, pool = idle.pop()
         except IndexError:
             pool = self._kind(verify=self._tls, trust_env=False, limits=_LIMITS)
             self._open.add(pool)
-            return pool
-
-    def give_back(self, pool: _Pool) -> None:
-        self._idle.append((time.monotonic(), pool))
+        return pool, lambda: idle.append((time.monotonic(), pool))
 
     def remove_expired(self) -> Iterator[_Pool]:
         """Yield the pools that were idle for too long. The caller closes them."""
-        while True:
-            try:
-                since, pool = self._idle.popleft()
-            except IndexError:
-                return
-            if time.monotonic() - since < _IDLE_SECONDS_MAX:
-                self._idle.appendleft((since, pool))
-                return
-            yield pool
-            self._open.discard(pool)
+        for idle in self._idle.copy().values():
+            while True:
+                try:
+                    since, pool = idle.popleft()
+                except IndexError:
+                    break
+                if time.monotonic() - since < _IDLE_SECONDS_MAX:
+                    idle.appendleft((since, pool))
+                    break
+                yield pool
+                self._open.discard(pool)
 
     def all(self) -> set[_Pool]:
         """Return the idle and the borrowed pools."""
@@ -115,17 +114,16 @@ class Connections(httpx.BaseTransport):
     def handle_request(self, request: httpx.Request) -> httpx.Response:
         if self._runtime != runtime():
             self._open()
-        pools = self._pools
-        for expired in pools.remove_expired():
+        for expired in self._pools.remove_expired():
             expired.close()
 
-        pool = pools.borrow()
+        pool, give_back = self._pools.borrow(request.url)
         try:
             response = pool.handle_request(request)
         except BaseException:
-            pools.give_back(pool)
+            give_back()
             raise
-        response.stream = _Body(response, lambda: pools.give_back(pool))
+        response.stream = _Body(response, give_back)
         return response
 
     def close(self) -> None:
@@ -145,13 +143,13 @@ class AsyncConnections(httpx.AsyncBaseTransport):
         for expired in pools.remove_expired():
             await expired.aclose()
 
-        pool = pools.borrow()
+        pool, give_back = pools.borrow(request.url)
         try:
             response = await pool.handle_async_request(request)
         except BaseException:
-            pools.give_back(pool)
+            give_back()
             raise
-        response.stream = _Body(response, lambda: pools.give_back(pool))
+        response.stream = _Body(response, give_back)
         return response
 
     async def _pools_of(self, loop: asyncio.AbstractEventLoop) -> _Pools[httpx.AsyncHTTPTransport]:

@@ -51,7 +51,7 @@ class ThreadLane:
         self._is_running = True
         try:
             threading.Thread(target=main, name=f"pubsub-worker-{next(_THREAD_NUMBERS)}", daemon=True).start()
-        except BaseException:
+        except RuntimeError:
             self._is_running = False
             raise
 

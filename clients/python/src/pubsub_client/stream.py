@@ -354,8 +354,10 @@ class Stream:
             if response.status_code == 200 and one.headers.get("accept") == _MEDIA_TYPE:
                 self._response = response
                 return Answer(200, response.headers, b"")
-            body = response.read()
-            response.close()
+            try:
+                body = response.read()
+            finally:
+                response.close()
         except NETWORK_ERRORS as error:
             return lost(error)
         return Answer(response.status_code, response.headers, body)
@@ -453,8 +455,10 @@ class AsyncStream:
             if response.status_code == 200 and one.headers.get("accept") == _MEDIA_TYPE:
                 self._response = response
                 return Answer(200, response.headers, b"")
-            body = await response.aread()
-            await response.aclose()
+            try:
+                body = await response.aread()
+            finally:
+                await response.aclose()
         except NETWORK_ERRORS as error:
             return lost(error)
         return Answer(response.status_code, response.headers, body)

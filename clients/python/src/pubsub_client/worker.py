@@ -12,6 +12,7 @@ import time
 from dataclasses import dataclass
 from functools import partial
 from typing import Callable, Optional
+from weakref import WeakSet
 
 import httpx
 
@@ -77,11 +78,15 @@ class WorkerCore:
         self._hung: list[Lane] = []
         self._work = Work(transport, topic, group, own_name())
         self._handler = handler
+        self._timeout_reason = f"the handler exceeded the work timeout of {settings.work_max:g} s"
         self.renewals = Renewals(self._work)
         self._ending = False
         #: The job of each lane whose handler runs. Whoever removes a job reports its result.
         self._running: dict[Lane, _Job] = {}
-        self._removing = threading.Lock()
+        #: The events of all records that are still in use, also by something that a handler has left running.
+        self._events: WeakSet[Stopping] = WeakSet()
+        #: Guards `_events`, and removals from `_running`.
+        self._lock = threading.Lock()
         #: Until a broker has responded, silence is more likely a wrong address than an outage.
         self._has_connected = False
         self._is_disconnected = False
@@ -107,8 +112,10 @@ class WorkerCore:
     def drain(self, new_lane: Callable[[], Lane]) -> Steps[None]:
         """Notify the handlers, and wait for the lanes until the grace period ends."""
         self._ending = True
-        for job in self._running.copy().values():
-            job.stopping.set()
+        with self._lock:
+            events = list(self._events)
+        for event in events:
+            event.set()
         began = time.monotonic()
         while self._has_running_lanes() and time.monotonic() - began < self._grace_period():
             yield Pause(_CHECK_EVERY)
@@ -134,7 +141,7 @@ class WorkerCore:
 
     def _remove(self, lane: Lane, job: _Job) -> bool:
         """Take a job from its lane. Return False if another thread has done so."""
-        with self._removing:
+        with self._lock:
             if self._running.get(lane) is not job:
                 return False
             del self._running[lane]
@@ -152,32 +159,35 @@ class WorkerCore:
         self._start(successor, inherited=job.record.receipt)
 
     def _timed_out(self, receipt: str) -> Verdict:
-        return Verdict({"retry": [receipt]}, f"the handler exceeded the work timeout of {self.settings.work_max:g} s")
+        return Verdict({"retry": [receipt]}, self._timeout_reason)
 
     def _grace_period(self) -> float:
         if self.settings.grace_period is not None:
             return self.settings.grace_period
         return GRACE_PERIOD if self.block.is_signalled else math.inf
 
-    def abandon(self) -> list[str]:
-        """Stop waiting for the handlers that still run; return their receipts."""
-        receipts = []
+    def abandon(self) -> list[_Job]:
+        """Stop waiting for the handlers that still run; return their jobs."""
+        jobs = []
         for lane, job in self._running.copy().items():
             if self._remove(lane, job):
                 self.lanes.discard(lane)
                 lane.cancel()
-                receipts.append(job.record.receipt)
-        return receipts
+                jobs.append(job)
+        return jobs
 
-    def release(self, receipts: list[str]) -> Steps[None]:
+    def release(self, jobs: list[_Job]) -> Steps[None]:
         """Return unfinished records to the group. The other lanes get time to report their results, and to return what they receive."""
         end = time.monotonic() + _RELEASE_TIMEOUT
-        if receipts:
-            _LOG.warning("releasing %s unfinished record(s) of %s: the worker is stopping", len(receipts), self._work.topic)
-        for receipt in receipts:
-            yield from self.renewals.end(receipt, failed=True)
+        if jobs:
+            _LOG.warning("releasing %s unfinished record(s) of %s: the worker is stopping", len(jobs), self._work.topic)
+        for job in jobs:
+            yield from self.renewals.end(job.record.receipt, failed=True)
+        released = [job.record for job in jobs if not job.has_timed_out]
+        timed_out = [job.record for job in jobs if job.has_timed_out]
+        result = Verdict({"back": released, "retry": timed_out}, self._timeout_reason) if timed_out else Verdict({"back": released})
         try:
-            yield from self._work.ack(Verdict({"back": receipts}), patience=_RELEASE_TIMEOUT / 2)
+            yield from self._work.ack(result, patience=_RELEASE_TIMEOUT / 2)
         except PubsubError as error:
             _LOG.warning("could not release the records; they are redelivered after their visibility timeout: %s", error)
         while self._has_running_lanes() and time.monotonic() < end:
@@ -231,6 +241,8 @@ class WorkerCore:
         receipt = record.receipt
         notify_at = time.monotonic() + self.settings.work_max
         stopping = lane.new_event()
+        with self._lock:
+            self._events.add(stopping)
         job = _Job(with_stopping(record, stopping), stopping, notify_at, notify_at + ack_wait)
         # Before the check, so that `drain` and `abandon` cannot miss a handler that is about to start.
         self._running[lane] = job
