@@ -9,6 +9,7 @@ mod changes;
 mod history;
 mod jobs;
 mod keys;
+mod replayed;
 mod saved;
 mod scan;
 mod verdicts;
@@ -21,6 +22,7 @@ pub(super) use changes::Changes;
 use history::History;
 pub(super) use keys::KeyOrder;
 use keys::{Key, Keyed};
+use replayed::Wait;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 pub(super) use verdicts::Handling;
@@ -193,6 +195,9 @@ pub(super) struct Queue {
     /// records survive a change of coordinator. The other counts restart at 0.
     counted: OpenRecords,
     history: Option<History>,
+    /// The redriven copies that wait for their replayed original, by the offsets of the original
+    /// and of the copy.
+    copies: BTreeMap<(Offset, Offset), Wait>,
     changed: BTreeSet<Offset>,
     finished: Vec<(Offset, Offset)>,
     logged: bool,
@@ -257,7 +262,7 @@ impl Queue {
     /// Returns a measure of the queue's memory use: the number of records and ranges that it
     /// tracks.
     pub(super) fn weight(&self) -> usize {
-        self.open.len() + self.done.len() + self.held + self.free.len()
+        self.open.len() + self.done.len() + self.held + self.free.len() + self.copies.len()
     }
 
     /// Returns the number of jobs in each state, and the counts of redelivered, dead-lettered,
@@ -405,6 +410,7 @@ impl Queue {
         self.in_flight -= usize::from(open.state.is_out());
 
         self.finish(offset, offset + 1);
+        self.skip_copies(offset);
         self.release(open.key);
     }
 

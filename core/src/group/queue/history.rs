@@ -2,7 +2,7 @@
 //! this history in two cases:
 //!
 //! - It replays records that were published before its first scan, as after a reset. A redriven
-//!   copy among them is skipped if the job that failed is replayed too.
+//!   copy among them is skipped if the job that failed is replayed too, and finishes.
 //! - It reads a dead-letter topic. A redrive then leaves out the dead letters that it has finished.
 //!
 //! Any part of the history may be lost. A job then runs twice, but is never skipped.
@@ -90,8 +90,11 @@ impl Queue {
                 ..History::default()
             });
         }
+
+        // A scan can restart at the first unfinished record, and then needs the history again.
+        let floor = self.floor;
         self.history
-            .take_if(|history| !is_dead_letter_topic && from >= history.replay_end);
+            .take_if(|history| !is_dead_letter_topic && floor >= history.replay_end);
         let Some(history) = &mut self.history else {
             return;
         };
@@ -113,20 +116,32 @@ impl Queue {
         }
     }
 
-    /// Returns whether the record at `offset` is a redriven copy that need not run, because the
-    /// queue replays the job that failed.
-    pub(super) fn is_replayed_copy(&self, offset: Offset, found: &Found) -> bool {
-        let copy = found
+    /// Notes that the record of an unfinished job was deleted, so that the job does not stand in
+    /// for its redriven copies.
+    pub(super) fn note_loss(&mut self, offset: Offset) {
+        let range = (offset, offset + 1);
+        if let Some(history) = &mut self.history
+            && history.pass_over(&[range])
+        {
+            history.unlogged.push(range);
+        }
+        self.release_copies(offset..offset + 1);
+    }
+
+    /// Returns the offset of the job that failed, if the record at `offset` is its redriven copy
+    /// and the queue replays that job.
+    pub(super) fn replayed_original(&self, offset: Offset, found: &Found) -> Option<Offset> {
+        let history = self.history.as_ref()?;
+        let index = found
             .copies
-            .binary_search_by_key(&offset, |(copy, _)| *copy);
-        let (Some(history), Ok(index)) = (&self.history, copy) else {
-            return false;
-        };
+            .binary_search_by_key(&offset, |(copy, _)| *copy)
+            .ok()?;
 
         let (_, original) = found.copies[index];
-        (found.log_start..offset).contains(&original)
+        let is_replayed = (found.log_start..offset).contains(&original)
             && offset < history.replay_end
-            && history.has_job(original)
+            && history.has_job(original);
+        is_replayed.then_some(original)
     }
 
     /// Returns the offsets whose jobs the workers have finished, or that were cancelled. In a

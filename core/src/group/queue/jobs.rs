@@ -105,6 +105,7 @@ impl Queue {
         let undelivered: BTreeSet<Offset> = self.undelivered(offsets).collect();
         for offset in &undelivered {
             self.finish(*offset, offset + 1);
+            self.skip_copies(*offset);
             counts.cancelled += 1;
         }
         if !undelivered.is_empty() {

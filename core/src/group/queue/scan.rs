@@ -104,15 +104,16 @@ impl Queue {
             // An open job has been delivered but not finished. The coordinator's log does not store
             // its key, so set the key when the scan reaches the job's record.
             let key = key.filter(|_| ordered);
+            let keyed = key.map(|key| Keyed { key, published_ms });
             if let Some(open) = self.open.get_mut(offset) {
                 open.key = key;
                 if let Some(key) = key {
                     self.occupy(key);
                 }
-            } else if self.is_replayed_copy(*offset, found) {
-                self.finish(*offset, offset + 1);
+            } else if let Some(original) = self.replayed_original(*offset, found) {
+                self.offer_copy(*offset, original, keyed);
             } else {
-                self.offer(*offset, key.map(|key| Keyed { key, published_ms }));
+                self.offer(*offset, keyed);
             }
         }
         self.pass_over(next, found.next);
@@ -171,6 +172,7 @@ impl Queue {
 
         self.free.clear();
         self.keys.clear();
+        self.copies.clear();
         self.touched.clear();
         self.held = 0;
         self.open.values_mut().for_each(|open| open.key = None);
@@ -244,6 +246,7 @@ impl Queue {
             .map(|(offset, _)| *offset)
             .collect();
         self.finish(self.floor, start);
+        self.release_copies(0..start);
         open.into_iter().for_each(|offset| self.close(offset));
         self.drop_free_before(start);
         if let Some(history) = &mut self.history {

@@ -156,6 +156,8 @@ impl Queue {
     /// Ends an unfinished job whose record is no longer in the log. If the job has failed before, a
     /// dead letter is written to report the loss.
     pub(super) fn lose(&mut self, offset: Offset, attempts: u32) {
+        self.note_loss(offset);
+
         if attempts == 0 {
             self.counted.expired += 1;
             return self.close(offset);
@@ -283,6 +285,7 @@ impl Queue {
             }
             DeadLetterOutcome::Gone => {
                 self.counted.expired += 1;
+                self.note_loss(offset);
                 self.close(offset);
             }
             DeadLetterOutcome::Later => {

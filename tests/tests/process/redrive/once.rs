@@ -66,6 +66,21 @@ async fn a_reset_replays_a_job_or_its_copy_but_not_both() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn after_a_reset_a_copy_runs_if_its_job_is_purged_unfinished() {
+    let (queue, _) = redriven().await;
+    queue.topic.publish(1, 2).await;
+    queue.reset(json!("earliest")).await;
+    let jobs = queue.take(2).await;
+    assert_eq!([&jobs[0]["offset"], &jobs[1]["offset"]], [0, 2]);
+
+    let purge = format!("POST /admin/topics/{}/purge", queue.topic.name);
+    let original = json!({"partition": 0, "before_offset": 1});
+    queue.call(&purge, original).await;
+
+    assert_eq!(queue.take(1).await[0]["offset"], 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_copy_runs_if_another_record_has_taken_the_offset_of_its_job() {
     let cluster = CLUSTER.get().await;
     let queue = Queue::create(&cluster, "rf=3").await;
