@@ -256,3 +256,22 @@ async fn records_are_deleted_once_every_retention_group_has_finished_them_and_no
     call(&cluster, &alter, json!({"retention_groups": null}), 200).await;
     await_start(&topic, 4).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn creating_a_topic_warns_about_a_retention_group_that_does_not_exist() {
+    let cluster = CLUSTER.get().await;
+    let group = unique("misspelt");
+
+    let with_group = json!({"name": unique("warned"), "retention_groups": [group]});
+    let created = call(&cluster, "POST /admin/topics", with_group, 200).await;
+    let warning = created["warnings"][0].to_string();
+    assert_eq!(created["created"], true);
+    assert!(
+        warning.contains(&format!("{group} does not exist")),
+        "{created}"
+    );
+
+    let plain = json!({"name": unique("plain")});
+    let created = call(&cluster, "POST /admin/topics", plain, 200).await;
+    assert!(created.get("warnings").is_none(), "{created}");
+}

@@ -5,6 +5,7 @@ use crate::http::serve::json::read_value;
 use crate::http::serve::query::Query;
 use crate::http::serve::{App, Whole};
 use crate::service::admin::{check_bounds, creation};
+use crate::service::describe::describe;
 use crate::service::error::{ServiceResult, invalid_name, topic_not_found};
 use axum::extract::State;
 use axum::response::Response;
@@ -18,6 +19,16 @@ use pubsub_core::record::Compression;
 use pubsub_core::wire::admin::{Partitioner, TopicCreated, TopicCreation};
 use pubsub_core::wire::error::Problem;
 use tokio::time::Instant;
+
+/// Response to `POST /admin/topics`.
+#[derive(serde::Serialize, utoipa::ToSchema)]
+pub(crate) struct CreateTopicResponse {
+    #[serde(flatten)]
+    created: TopicCreated,
+    /// Settings that may not do what the caller expects, such as a retention group that does not exist.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
+}
 
 /// Creates a topic. Repeating the request succeeds and changes nothing, unless the settings differ.
 #[utoipa::path(
@@ -53,7 +64,7 @@ use tokio::time::Instant;
     request_body(content = Option<TopicCreation>, description = "Settings can be given in this body, as query parameters, or both"),
     responses(
         (status = 200, description = "The topic is committed by a majority of the voting brokers, and is \
-            known to this broker", body = TopicCreated),
+            known to this broker", body = CreateTopicResponse),
         (status = 400, description = "UNKNOWN_BROKER", body = Problem),
         (status = 409, description = "TOPIC_EXISTS: the topic exists with a different partition count or \
             different settings; TOPIC_OWNED: the topic has another owner; TOO_FEW_BROKERS; CONFLICT: the \
@@ -71,6 +82,7 @@ pub(crate) async fn create(State(app): State<App>, whole: Whole) -> ServiceResul
     let owner_uid = query.text("owner_uid").map(str::to_owned);
     let request = asked(&whole, query)?;
     let name = request.name.clone();
+    let names_groups = request.retention_groups.is_some();
     let change = creation(request, owner_uid, take_ownership, "query")?;
     let (outcome, image) = app.change(&whole.cx, change, deadline).await?;
     let ready = if ready {
@@ -79,7 +91,16 @@ pub(crate) async fn create(State(app): State<App>, whole: Whole) -> ServiceResul
         None
     };
     let created = created(&app, &image, &name, outcome)?;
-    Ok(answer(outcome.at, TopicCreated { ready, ..created }))
+
+    let mut response = CreateTopicResponse {
+        created: TopicCreated { ready, ..created },
+        warnings: Vec::new(),
+    };
+    if names_groups && let Some(entry) = image.topics.get(&outcome.topic) {
+        let topic = describe(&app, &image, outcome.topic, entry);
+        response.warnings = app.retention_warnings(&whole.cx, &topic).await;
+    }
+    Ok(answer(outcome.at, response))
 }
 
 /// Describes a topic that was created, or already existed.
