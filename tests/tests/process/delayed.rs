@@ -1,6 +1,7 @@
 //! Delayed records on real brokers: when they are delivered, how restarts affect them, and which
 //! requests are rejected.
 
+mod backup;
 mod growth;
 mod pending;
 

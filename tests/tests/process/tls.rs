@@ -9,17 +9,17 @@ use pubsub_client::retry::RetryPolicy;
 use pubsub_client::transport::TransportConfig;
 use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::ports;
+use pubsub_tests::cluster::process::binary;
 use pubsub_tests::cluster::{Cluster, READY_DEADLINE, SECRET, Settings};
 use pubsub_tests::http::{Content, Http};
-use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedKey, IsCa, KeyPair, generate_simple_self_signed,
-};
+use rcgen::{CertifiedKey, generate_simple_self_signed};
 use serde_json::json;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
+use tokio::process::Command;
 
 /// Generates a self-signed certificate for this machine, and installs it atomically in `directory`,
 /// where the brokers read it. Returns the certificate in PEM format.
@@ -210,54 +210,57 @@ async fn a_renewed_certificate_is_picked_up_without_a_restart_or_a_failed_publis
     assert!(publishing.await.unwrap().unwrap() > 100);
 }
 
-#[tokio::test]
-async fn a_self_signed_certificate_works_as_its_own_ca_or_the_error_says_how_to_create_one() {
-    let list_brokers = async |is_ca: IsCa, names: Vec<String>| {
-        let mut params = CertificateParams::new(names).unwrap();
-        params.is_ca = is_ca;
-        let key = KeyPair::generate().unwrap();
-        let certificate = params.self_signed(&key).unwrap().pem();
-        let directory = TempDir::new().unwrap();
-        put(directory.path(), &certificate, &key.serialize_pem());
+/// Creates a certificate with an `openssl` command line, starts a broker with it, and runs the CLI
+/// with the certificate as its CA. Returns the CLI's error message if it fails.
+async fn connect_with_certificate_of(openssl: &str) -> Result<(), String> {
+    let directory = TempDir::new().unwrap();
+    let files = directory.path().join("now");
+    std::fs::create_dir(&files).unwrap();
+    let arguments = openssl.strip_prefix("openssl ").unwrap().split_whitespace();
+    let mut command = Command::new("openssl");
+    let created = command.args(arguments).current_dir(&files).output().await;
+    let created = created.expect("openssl is installed");
+    assert!(created.status.success(), "{created:?}");
 
-        let cluster = Cluster::ready(Settings {
-            brokers: 1,
-            voters: vec![1],
-            ..settings(directory.path(), &[])
-        })
-        .await;
-        let config = TransportConfig {
-            connect_timeout: READY_DEADLINE,
-            ca_pem: vec![certificate.into_bytes()],
-            credentials: Credentials::None,
-            retry: RetryPolicy::default().within(Duration::ZERO),
-            ..TransportConfig::default()
-        };
-        let client = Client::with_config(&encrypted(&cluster), config).unwrap();
-        client.admin().brokers().await
-    };
+    let cluster = Cluster::ready(Settings {
+        brokers: 1,
+        voters: vec![1],
+        ..settings(directory.path(), &[])
+    })
+    .await;
+    let mut command = Command::new(binary("pubsub"));
+    command
+        .args(["topic", "list", "--brokers", &encrypted(&cluster)[0]])
+        .arg("--ca-file")
+        .arg(files.join("tls.crt"))
+        .kill_on_drop(true);
+    let output = command.output().await.unwrap();
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(String::from_utf8(output.stderr).unwrap())
+}
 
-    // The first is what plain `openssl req -x509` creates, and the last is what the error advises.
-    let (plain, nameless, advised) = tokio::join!(
-        list_brokers(IsCa::Ca(BasicConstraints::Unconstrained), vec![]),
-        list_brokers(IsCa::ExplicitNoCa, vec![]),
-        list_brokers(IsCa::ExplicitNoCa, vec!["127.0.0.1".to_owned()]),
+#[tokio::test(flavor = "multi_thread")]
+async fn the_error_for_a_plain_openssl_certificate_has_a_command_that_creates_a_working_one() {
+    let plain = "openssl req -x509 -newkey rsa:2048 -nodes -keyout tls.key -out tls.crt \
+        -subj /CN=127.0.0.1";
+    let nameless = format!("{plain} -addext basicConstraints=critical,CA:FALSE");
+    let (plain, nameless) = tokio::join!(
+        connect_with_certificate_of(plain),
+        connect_with_certificate_of(&nameless),
     );
 
-    for (refused, defect) in [
-        (plain, "is marked as a CA"),
-        (nameless, "no subjectAltName"),
-    ] {
-        let text = refused.unwrap_err().to_string();
-        assert!(
-            text.contains(defect) && text.contains("basicConstraints=critical,CA:FALSE"),
-            "{text}"
-        );
-        assert!(text.contains("replace HOST"), "{text}");
-        // The CLI chooses its hint by these words.
-        assert!(text.contains("invalid peer certificate"), "{text}");
-    }
-    assert_eq!(advised.unwrap().brokers.len(), 1);
+    let (error, nameless) = (plain.unwrap_err(), nameless.unwrap_err());
+    assert!(error.contains("is marked as a CA"), "{error}");
+    assert!(nameless.contains("has no subjectAltName"), "{nameless}");
+    assert!(error.contains("--ca-file"), "{error}");
+
+    // Follow the error's instructions for an IP address.
+    let advised = error.split('`').find(|it| it.starts_with("openssl "));
+    let advised = advised.expect("the error has a command");
+    let advised = advised.replace("HOST", "127.0.0.1").replace("DNS", "IP");
+    assert_eq!(connect_with_certificate_of(&advised).await, Ok(()));
 }
 
 #[tokio::test]

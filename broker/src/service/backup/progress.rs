@@ -223,3 +223,48 @@ pub(crate) async fn import(
     cx.audit("group.import", &resource, imported.as_ref().err());
     imported
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CURSOR: u64 = 5;
+
+    /// Returns the pages of a replay. Their `next` is `label`, which tells the replays apart.
+    fn replay(leader_epoch: LeaderEpoch, replay_began: Instant, label: u64) -> Kept {
+        let mut page = ProgressPage::default();
+        page.next = Some(label);
+        Kept {
+            leader_epoch,
+            replay_began,
+            by_cursor: BTreeMap::from([(CURSOR, page)]),
+            _expiry: AbortOnDropHandle::new(tokio::spawn(async {})),
+        }
+    }
+
+    fn label(pages: &KeptPages, leader_epoch: LeaderEpoch) -> Option<u64> {
+        pages.take(0, leader_epoch, CURSOR)?.next
+    }
+
+    #[tokio::test]
+    async fn pages_of_an_earlier_leadership_are_not_served() {
+        let pages = KeptPages::default();
+        pages.keep(0, replay(LeaderEpoch(1), Instant::now(), 1));
+
+        assert_eq!(label(&pages, LeaderEpoch(3)), None);
+        assert_eq!(label(&pages, LeaderEpoch(1)), Some(1));
+    }
+
+    #[tokio::test]
+    async fn the_replay_that_began_last_is_kept_whichever_finishes_last() {
+        let (epoch, start) = (LeaderEpoch(1), Instant::now());
+        for order in [[1, 2], [2, 1]] {
+            let pages = KeptPages::default();
+            for second in order {
+                let began = start + Duration::from_secs(second);
+                pages.keep(0, replay(epoch, began, second));
+            }
+            assert_eq!(label(&pages, epoch), Some(2));
+        }
+    }
+}

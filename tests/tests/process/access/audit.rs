@@ -55,6 +55,15 @@ async fn each_change_and_login_has_one_line_with_principal_and_resource() {
     let receipt = send("POST /take", job).await.expect(200)["records"][0]["receipt"].clone();
     let failure = json!({"topic": "audited", "group_id": "auditors", "dead": [receipt], "reason": "card 4111"});
     send("POST /ack", failure).await.expect(200);
+    send("POST /topics/audited/publish", json!({"value": 2}))
+        .await
+        .expect(200);
+    for (topic, status) in [("audited", 200), ("foreign", 403)] {
+        let second = json!({"topic": topic, "jobs": [{"partition": 0, "offset": 1}]});
+        send("POST /groups/auditors/cancel", second)
+            .await
+            .expect(status);
+    }
     let mut kafka = Connection::authenticated(cluster.place(via).kafka, &token)
         .await
         .unwrap();
@@ -110,6 +119,8 @@ async fn each_change_and_login_has_one_line_with_principal_and_resource() {
         "http group.configure auditors ok",
         "http group.configure auditors FORBIDDEN",
         "http group.reset auditors FORBIDDEN",
+        "http group.cancel auditors ok",
+        "http group.cancel auditors FORBIDDEN",
         "kafka login cluster ok",
         "kafka topic.delete audited-2 ok",
     ];

@@ -2,9 +2,11 @@
 
 use super::{CLUSTER, LARGE, WAIT_MAX, get, stored_bytes};
 use anyhow::ensure;
+use pubsub_tests::cluster::Cluster;
 use pubsub_tests::cluster::await_condition::eventually;
-use pubsub_tests::quotas::Team;
+use pubsub_tests::quotas::{Team, settings};
 use serde_json::{Value, json};
+use std::sync::Arc;
 
 /// Fails the first job of `topic` in a new group of the team. Returns the group's name.
 pub(super) async fn fail_job(team: &Team, topic: &str, group: &str) -> String {
@@ -29,11 +31,11 @@ pub(super) async fn await_dead_letter(team: &Team, group: &str) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn dead_letters_of_a_reader_never_stop_the_owner_of_the_topic() {
-    let cluster = CLUSTER.get().await;
-    let owner = Team::create(&cluster, 1, json!({"stored_bytes": 100 * LARGE})).await;
-    let reader = Team::create(&cluster, 1, json!({})).await;
+/// Returns a tenant whose topic has one job, and a tenant that may read that topic and whose dead
+/// letters have filled the owner's storage quota.
+async fn owner_and_reader(cluster: &Arc<Cluster>) -> (Team, Team) {
+    let owner = Team::create(cluster, 1, json!({"stored_bytes": 100 * LARGE})).await;
+    let reader = Team::create(cluster, 1, json!({})).await;
     let accounts = [format!("{}/app", reader.name)];
     let grant = json!({"service_accounts": accounts, "topics": [owner.topic], "allow": ["read"]});
     let route = format!("PUT /admin/grants/{}", reader.name);
@@ -53,6 +55,13 @@ async fn dead_letters_of_a_reader_never_stop_the_owner_of_the_topic() {
             stored_bytes(described) >= 9 * LARGE
         })
         .await;
+    (owner, reader)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dead_letters_of_a_reader_never_stop_the_owner_of_the_topic() {
+    let cluster = CLUSTER.get().await;
+    let (owner, reader) = owner_and_reader(&cluster).await;
 
     let waiting = fail_job(&reader, &owner.topic, "third").await;
     for via in cluster.ids() {
@@ -74,4 +83,35 @@ async fn dead_letters_of_a_reader_never_stop_the_owner_of_the_topic() {
     let route = format!("PATCH /groups/{waiting}");
     reader.json(1, &route, &settings).await.expect(200);
     await_dead_letter(&reader, &waiting).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restart_does_not_let_waiting_dead_letters_pass_the_storage_quota() {
+    let cluster = Arc::new(Cluster::ready(settings()).await);
+    let (owner, reader) = owner_and_reader(&cluster).await;
+    let waiting = fail_job(&reader, &owner.topic, "third").await;
+
+    // No broker may be left that knows the usage.
+    cluster.ids().into_iter().for_each(|id| cluster.kill9(id));
+    cluster.ids().into_iter().for_each(|id| cluster.restart(id));
+    cluster.wait_ready().await;
+
+    // The old connections are closed.
+    let [owner, reader] = [owner, reader].map(|team| team.with_token(team.token.clone()));
+    owner
+        .await_description("the usage is known again", |described| {
+            stored_bytes(described) >= 9 * LARGE
+        })
+        .await;
+    let blocked = eventually("the quota is reported", WAIT_MAX, async || {
+        let response = get(&reader, 1, &format!("/groups/{waiting}")).await;
+        ensure!(response.status == 200, "{response}");
+
+        let work = response.json()["work"][0].clone();
+        let error = work["dead_letter_error"].to_string();
+        ensure!(work["dying"] == 0 || error.contains("stored_bytes"), "{work}");
+        Ok(work)
+    })
+    .await;
+    assert_eq!(blocked["dying"], 1, "{blocked}");
 }

@@ -6,7 +6,8 @@ use pubsub_client::wire::error::ProblemCode;
 use pubsub_client::wire::redrive::DeadLetterId;
 use pubsub_core::limits::REDRIVE_EXCLUDED_RANGES_MAX;
 use pubsub_tests::cluster::await_condition::eventually;
-use serde_json::json;
+use pubsub_tests::http::{Content, Http};
+use serde_json::{Value, json};
 
 /// Creates a queue whose jobs `0..count` have failed. Each dead letter's offset is its value.
 async fn failed(count: u64) -> Queue {
@@ -68,6 +69,48 @@ async fn a_discarded_dead_letter_is_redriven_only_if_selected_also_after_a_resto
     assert_eq!(redrive_one(&queue, 1).await, 1);
     assert_eq!(states(&queue).await, ["redriven"; 3]);
     assert_eq!(values(&queue.records(0).await), [0, 2, 1]);
+}
+
+/// Returns the exported marks of the queue's dead letters. Each request has the headers of `content`.
+async fn exported_marks(queue: &Queue, content: impl Fn() -> Content) -> Value {
+    // A page is refused while its coordinator trims the log.
+    eventually("the progress is exported", WAIT_MAX, async || {
+        let mut cursor = json!(0);
+        while !cursor.is_null() {
+            let url = format!("{}/export/progress?cursor={cursor}", queue.cluster.url(1));
+            let response = Http::new().send("GET", &url, content()).await?;
+            ensure!(response.status == 200, "{response}");
+
+            let mut page = response.json();
+            let mut entries = page["progress"].as_array().unwrap().iter();
+            let own = entries.find(|it| it["group_id"] == queue.group && it["redriven"].is_object());
+            if let Some(entry) = own {
+                return Ok(entry["redriven"].clone());
+            }
+            cursor = page["next"].take();
+        }
+        anyhow::bail!("the queue has no marks")
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_has_discarded_dead_letters_only_on_request() {
+    let queue = failed(2).await;
+    assert_eq!(redrive_one(&queue, 0).await, 1);
+    let discard = format!("POST /groups/{}/discard", queue.group);
+    let letters = json!([{"partition": 0, "offset": 1}]);
+    let second = json!({"topic": queue.topic.name, "dead_letters": letters});
+    assert_eq!(queue.call(&discard, second).await["discarded"], 1);
+
+    let with_header = || Content::default().with("X-Pubsub-With-Discarded", "true");
+    let requested = exported_marks(&queue, with_header).await;
+    assert_eq!(requested["discarded"], json!([[1, 2, 1]]));
+
+    // Clients of release 0.3.0 reject the field, even if it is empty.
+    let plain = exported_marks(&queue, Content::default).await;
+    assert_eq!(plain.get("discarded"), None);
+    assert_eq!(plain["ranges"], requested["ranges"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

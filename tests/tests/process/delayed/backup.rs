@@ -1,0 +1,157 @@
+//! A backup during which a delayed record is delivered.
+
+use super::pending::{CLUSTER, HOUR_MS, publish_at, pubsub};
+use super::{WAIT_MAX, all, wall_ms};
+use axum::Router;
+use axum::body::Bytes;
+use axum::http::{HeaderMap, Method, StatusCode, Uri};
+use pubsub_core::backup::cursor;
+use pubsub_core::delay::partition_of;
+use pubsub_core::ids::{TopicId, TopicPartition};
+use pubsub_core::wire::client::partition_of_key;
+use pubsub_tests::cluster::Cluster;
+use pubsub_tests::cluster::process::binary;
+use pubsub_tests::cluster::topic::{Topic, unique};
+use pubsub_tests::http::{Content, Http};
+use serde_json::json;
+use std::sync::Arc;
+use tokio::net::TcpListener;
+use tokio::process::Command;
+use tokio::sync::{Notify, Semaphore};
+
+const PARTITIONS: u32 = 6;
+
+/// A topic with one partition, and a future partition whose delayed records a backup reads before
+/// those of partition 0.
+struct Layout {
+    topic: Topic,
+    new_partition: u32,
+    /// The cursor at which the export of partition 0's delayed records begins.
+    old_cursor: u64,
+}
+
+async fn layout(cluster: &Arc<Cluster>) -> Layout {
+    // The random topic id decides where delayed records wait. Most ids fit.
+    loop {
+        let topic = Topic::create(cluster, 1, "moving", "rf=3&partitions=1").await;
+        let url = format!("{}/admin/topics/{}", cluster.url(1), topic.name);
+        let mut described = Http::new().get(&url).await.unwrap().expect(200);
+        let id: TopicId = serde_json::from_value(described["id"].take()).unwrap();
+
+        let internal = |partition| {
+            partition_of(TopicPartition {
+                topic: id,
+                partition,
+            })
+        };
+        if let Some(new_partition) = (1..PARTITIONS).find(|it| internal(*it) < internal(0)) {
+            return Layout {
+                topic,
+                new_partition,
+                old_cursor: cursor(internal(0), 0),
+            };
+        }
+    }
+}
+
+/// A proxy that holds one request until `gate` has a permit.
+struct Proxy {
+    broker: String,
+    held_target: String,
+    is_holding: Notify,
+    gate: Semaphore,
+}
+
+impl Proxy {
+    /// Starts the proxy, and returns its URL.
+    async fn serve(self: Arc<Self>) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+
+        let forward = move |method: Method, uri: Uri, mut headers: HeaderMap, body: Bytes| {
+            let proxy = Arc::clone(&self);
+            async move {
+                let target = uri.path_and_query().unwrap().to_string();
+                if target == proxy.held_target {
+                    proxy.is_holding.notify_one();
+                    drop(proxy.gate.acquire().await.unwrap());
+                }
+
+                let url = format!("{}{target}", proxy.broker);
+                let mut content = Content {
+                    headers: Vec::new(),
+                    body: (!body.is_empty()).then(|| body.to_vec()),
+                };
+                headers.remove("host");
+                for (name, value) in &headers {
+                    content = content.with(name.as_str(), value.to_str().unwrap());
+                }
+
+                let http = Http::new();
+                let response = http.try_send(method.as_str(), &url, content, WAIT_MAX);
+                let mut response = response.await.unwrap();
+
+                // The proxy sends the body in one piece.
+                response.headers.remove("transfer-encoding");
+                let status = StatusCode::from_u16(response.status).unwrap();
+                (status, response.headers, response.body)
+            }
+        };
+        let router = Router::new().fallback(forward);
+        tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
+        url
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_has_a_record_that_is_delivered_to_a_new_partition_while_it_runs() {
+    let cluster = CLUSTER.get().await;
+    let Layout {
+        topic,
+        new_partition,
+        old_cursor,
+    } = layout(&cluster).await;
+    let key = (0_u32..)
+        .map(|number| format!("k{number}"))
+        .find(|key| partition_of_key(key.as_bytes(), PARTITIONS) == new_partition)
+        .unwrap();
+    let record = |value: &str| Content::json(json!({"key": key, "value": value}).to_string());
+
+    // The second record makes the backup choose an end offset for the new partition.
+    publish_at(&topic, 1, wall_ms() + 3_000, record("moved")).await;
+    let url = format!("{}/admin/topics/{}", cluster.url(1), topic.name);
+    let more = Content::json(json!({"partitions": PARTITIONS}).to_string());
+    let grown = Http::new().send("PATCH", &url, more).await;
+    grown.unwrap().expect(200);
+    publish_at(&topic, 1, wall_ms() + HOUR_MS, record("pending")).await;
+
+    // The backup cannot see the first record until it has been delivered.
+    let proxy = Arc::new(Proxy {
+        broker: cluster.url(1),
+        held_target: format!("/export/delayed?cursor={old_cursor}"),
+        is_holding: Notify::new(),
+        gate: Semaphore::new(0),
+    });
+    let brokers = Arc::clone(&proxy).serve().await;
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("backup").display().to_string();
+    let mut backup = Command::new(binary("pubsub"));
+    backup
+        .args(["backup", &path, "--topic", &topic.name])
+        .args(["--brokers", &brokers])
+        .kill_on_drop(true);
+    let deliver = async {
+        let held = tokio::time::timeout(WAIT_MAX, proxy.is_holding.notified());
+        held.await.expect("the backup reads the delayed records");
+        all(&topic, 1, PARTITIONS, 1).await;
+        proxy.gate.add_permits(1);
+    };
+    let (output, ()) = tokio::join!(backup.output(), deliver);
+    let output = output.unwrap();
+    assert!(output.status.success(), "{output:?}");
+
+    let copy = Topic::named(&cluster, &unique("restored"));
+    let restore = ["restore", &path, "--topic", &topic.name, "--as", &copy.name];
+    pubsub(&cluster, &restore).await;
+    assert_eq!(all(&copy, 1, PARTITIONS, 1).await[0].1.value, "moved");
+}
