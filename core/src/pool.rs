@@ -39,9 +39,30 @@ pub enum Pool {
     LagSeries,
     /// The queues whose dead letters a broker is writing.
     DeadLetterWriters,
+    /// The administrative changes that wait for the controller at a broker.
+    AdminChanges,
 }
 
 impl Pool {
+    /// All pools.
+    pub const ALL: [Self; 15] = [
+        Self::Metadata,
+        Self::Grants,
+        Self::TransactionalIds,
+        Self::WaitingWorkers,
+        Self::QueueMemory,
+        Self::DelayedPublishes,
+        Self::RecordStreams,
+        Self::IdempotencyKeys,
+        Self::RequestMemory,
+        Self::ResponseMemory,
+        Self::IdempotentProducers,
+        Self::KafkaMembers,
+        Self::LagSeries,
+        Self::DeadLetterWriters,
+        Self::AdminChanges,
+    ];
+
     /// Returns the pool's name in metrics.
     pub fn name(self) -> &'static str {
         match self {
@@ -59,6 +80,7 @@ impl Pool {
             Self::KafkaMembers => "kafka_members",
             Self::LagSeries => "lag_series",
             Self::DeadLetterWriters => "dead_letter_writers",
+            Self::AdminChanges => "admin_changes",
         }
     }
 }
@@ -80,8 +102,16 @@ pub fn admits(
     is_below_share(used) || (percent.is_some() && is_below_share(own()))
 }
 
+/// Returns whether a tenant's share allows a request to hold `amount`. Other tenants have left
+/// `available` of the pool, and the tenant's other requests hold `own`.
+///
+/// A tenant's only request may exceed the share. Otherwise no retry of it could ever succeed.
+pub fn admits_request(available: usize, percent: Option<u64>, own: usize, amount: usize) -> bool {
+    percent.is_none() || own == 0 || own + amount <= share(available, percent)
+}
+
 /// Returns `percent` of `available`, rounded up, or all of it if there is no quota.
-fn share(available: usize, percent: Option<u64>) -> usize {
+pub(crate) fn share(available: usize, percent: Option<u64>) -> usize {
     let percent = percent.and_then(|percent| usize::try_from(percent).ok());
     (available * percent.unwrap_or(100)).div_ceil(100)
 }
@@ -170,6 +200,14 @@ mod tests {
         });
 
         assert_eq!(shares, [800, 160, 10, 30]);
+    }
+
+    #[test]
+    fn only_the_first_request_of_a_tenant_may_exceed_its_share() {
+        assert!(admits_request(64, Some(80), 32, 16));
+        assert!(!admits_request(64, Some(80), 48, 16));
+        assert!(admits_request(64, Some(1), 0, 16));
+        assert!(admits_request(64, None, 64, 16));
     }
 
     #[test]

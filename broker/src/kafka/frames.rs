@@ -1,5 +1,6 @@
 //! Reading requests from a Kafka connection, within budgets of memory and time.
 
+use crate::auth::Principal;
 use crate::service::memory::{Memory, RequestLease};
 use bytes::{Buf, BytesMut};
 use pubsub_core::access::TOKEN_BYTES_MAX;
@@ -64,7 +65,8 @@ impl<R: AsyncRead + Unpin> Frames<R> {
     }
 
     /// Returns the next request, or `None` at the end of the stream. `login_deadline` is set until
-    /// the connection has authenticated.
+    /// the connection has authenticated. The request's memory counts toward the share of the
+    /// tenant of `principal`.
     ///
     /// # Errors
     /// See [`FrameError`]. The connection must be closed.
@@ -73,14 +75,15 @@ impl<R: AsyncRead + Unpin> Frames<R> {
     /// Bytes that were read and memory that was reserved are kept for the next call.
     pub(super) async fn next(
         &mut self,
+        principal: &Principal,
         login_deadline: Option<Instant>,
     ) -> Result<Option<Frame>, FrameError> {
         match login_deadline {
-            None => self.read(true).await,
+            None => self.read(principal, true).await,
             // Check explicitly, because `timeout_at` never fires while requests are always ready to
             // read.
             Some(deadline) if deadline <= Instant::now() => Err(FrameError::LoginTimeout),
-            Some(deadline) => timeout_at(deadline, self.read(false))
+            Some(deadline) => timeout_at(deadline, self.read(principal, false))
                 .await
                 .unwrap_or(Err(FrameError::LoginTimeout)),
         }
@@ -120,7 +123,11 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         self.deadline = None;
     }
 
-    async fn read(&mut self, is_authenticated: bool) -> Result<Option<Frame>, FrameError> {
+    async fn read(
+        &mut self,
+        principal: &Principal,
+        is_authenticated: bool,
+    ) -> Result<Option<Frame>, FrameError> {
         if self.input.is_empty() && self.reader.read_buf(&mut self.input).await? == 0 {
             return Ok(None);
         }
@@ -138,7 +145,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
             // Nothing is read while waiting for memory, so the wait does not count toward the
             // client's timeout.
             self.deadline = None;
-            self.lease = Some(self.memory.admit(share, claimed).await);
+            self.lease = Some(self.memory.admit(principal, share, claimed).await);
         }
         self.fill(PREFIX_BYTES + length).await?;
         self.deadline = None;
@@ -204,9 +211,9 @@ mod tests {
         let (client, mut frames) = connection(&Memory::new(Default::default()), &sent).await;
         drop(client);
         for request in requests {
-            assert_eq!(frames.next(None).await.unwrap().unwrap().0, request);
+            assert_eq!(frames.next(&Principal::System, None).await.unwrap().unwrap().0, request);
         }
-        assert!(frames.next(None).await.unwrap().is_none());
+        assert!(frames.next(&Principal::System, None).await.unwrap().is_none());
     }
 
     #[tokio::test(start_paused = true)]
@@ -215,7 +222,7 @@ mod tests {
         let mut stalled = Vec::new();
         for _ in 0..20 {
             let (client, mut frames) = connection(&memory, &prefix(BODY_BYTES_MAX)).await;
-            assert!(frames.next(None).now_or_never().is_none());
+            assert!(frames.next(&Principal::System, None).now_or_never().is_none());
             stalled.push((client, frames));
         }
         let reserved = stalled
@@ -224,7 +231,7 @@ mod tests {
             .count();
         assert_eq!(reserved, Share::Large.bytes() / BODY_BYTES_MAX);
         for (_client, mut frames) in stalled {
-            assert!(matches!(frames.next(None).await, Err(FrameError::Timeout)));
+            assert!(matches!(frames.next(&Principal::System, None).await, Err(FrameError::Timeout)));
         }
         assert_eq!(memory.request_bytes(), 0);
     }
@@ -233,10 +240,10 @@ mod tests {
     async fn an_idle_connection_times_out_only_before_it_has_authenticated() {
         let (_client, mut frames) = connection(&Memory::new(Default::default()), &[]).await;
         let later = Instant::now() + Duration::from_secs(3_600);
-        assert!(timeout_at(later, frames.next(None)).await.is_err());
+        assert!(timeout_at(later, frames.next(&Principal::System, None)).await.is_err());
         let deadline = Instant::now() + Duration::from_secs(1);
         assert!(matches!(
-            frames.next(Some(deadline)).await,
+            frames.next(&Principal::System, Some(deadline)).await,
             Err(FrameError::LoginTimeout)
         ));
     }

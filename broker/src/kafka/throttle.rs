@@ -85,6 +85,6 @@ impl Throttle {
                 self.state().muted = None;
             }
         }
-        frames.next(login_deadline).await
+        frames.next(&cx.principal, login_deadline).await
     }
 }

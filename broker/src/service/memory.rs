@@ -1,12 +1,14 @@
 //! The broker's one memory budget, for the requests and responses of all protocols. Its rules are
 //! in [`pubsub_core::memory`].
 
+use crate::auth::Principal;
 use crate::net::connection::Connection;
 use crate::service::error::ServiceError;
+use crate::service::holdings::{Claim, Holder, Holdings};
 use bytes::Bytes;
 use prometheus_client::metrics::counter::Counter;
 use pubsub_core::Mono;
-use pubsub_core::control::image::TopicConfig;
+use pubsub_core::control::image::{Image, TopicConfig};
 use pubsub_core::limits::LARGE_BATCH_BYTES_MAX;
 use pubsub_core::memory::{
     LeaseId, PIECE_BYTES, PROMPT_MS, Priority, READ_WAIT_MS, Responses, Share,
@@ -15,7 +17,7 @@ use pubsub_core::wire::error::ProblemCode;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::Instant;
 
 /// Interval between checks for stalled connections while readers are waiting for memory.
@@ -33,6 +35,9 @@ struct Shared {
     /// One semaphore for each [`Share`] of the request memory budget. Each permit represents one
     /// byte.
     requests: [Arc<Semaphore>; Share::ALL.len()],
+    /// What the tenants with the quota `pool_percent` hold of each [`Share`].
+    holdings: [Holdings; Share::ALL.len()],
+    images: watch::Receiver<Option<Arc<Image>>>,
     large_copies: Arc<Semaphore>,
     state: Mutex<State>,
     started: Instant,
@@ -50,15 +55,31 @@ struct State {
 
 /// The memory of a request, released when dropped.
 #[derive(Default)]
-pub(crate) struct RequestLease(Option<(Share, OwnedSemaphorePermit)>);
+pub(crate) struct RequestLease {
+    holder: Option<Holder>,
+    permit: Option<(Share, OwnedSemaphorePermit)>,
+    /// Declared after `permit`, so that the requests that its release wakes find the memory free.
+    claim: Option<(Share, Claim)>,
+}
 
 impl Memory {
-    /// Creates a memory budget with nothing reserved. `closed_connections` is the metric that
-    /// counts the stalled connections that are closed to free memory.
+    /// Creates a memory budget for a broker without tenants.
+    #[cfg(test)]
     pub(crate) fn new(closed_connections: Counter) -> Self {
+        Self::with_tenants(closed_connections, watch::channel(None).1)
+    }
+
+    /// Creates a memory budget with nothing reserved. `closed_connections` is the metric that
+    /// counts the stalled connections that are closed to free memory. `images` has the tenants.
+    pub(crate) fn with_tenants(
+        closed_connections: Counter,
+        images: watch::Receiver<Option<Arc<Image>>>,
+    ) -> Self {
         let requests = Share::ALL.map(|share| Arc::new(Semaphore::new(share.bytes())));
         Self(Arc::new(Shared {
             requests,
+            holdings: Share::ALL.map(|share| Holdings::new(share.bytes())),
+            images,
             large_copies: Arc::new(Semaphore::new(LARGE_COPIES_MAX)),
             state: Mutex::default(),
             started: Instant::now(),
@@ -68,15 +89,12 @@ impl Memory {
 
     /// Returns the number of bytes currently reserved for requests.
     pub(crate) fn request_bytes(&self) -> usize {
-        Share::ALL
-            .into_iter()
-            .map(|share| share.bytes() - self.share(share).available_permits())
-            .sum()
+        Share::ALL.into_iter().map(|share| self.used(share)).sum()
     }
 
     /// Returns the part of [`Self::request_bytes`] that large requests hold.
     pub(crate) fn large_request_bytes(&self) -> usize {
-        Share::Large.bytes() - self.share(Share::Large).available_permits()
+        self.used(Share::Large)
     }
 
     /// Returns the number of bytes currently reserved for responses.
@@ -84,38 +102,89 @@ impl Memory {
         self.state().responses.used()
     }
 
+    /// Returns an empty reservation for a request. What it grows to counts toward the share of the
+    /// caller's tenant.
+    pub(crate) fn request_lease(&self, principal: &Principal) -> RequestLease {
+        let image = self.0.images.borrow().clone();
+        RequestLease {
+            holder: image.and_then(|image| Holder::of(principal, &image)),
+            permit: None,
+            claim: None,
+        }
+    }
+
     /// Waits until `length` bytes can be reserved for a request. It is used for requests whose
     /// length is known before they are read.
     ///
     /// # Cancel safety
     /// This method is cancel safe, but a cancelled call loses its place in the queue.
-    pub(crate) async fn admit(&self, share: Share, length: u32) -> RequestLease {
+    pub(crate) async fn admit(
+        &self,
+        principal: &Principal,
+        share: Share,
+        length: u32,
+    ) -> RequestLease {
+        let mut lease = self.request_lease(principal);
+
+        // A request that waits at the semaphore blocks all later ones. So a tenant's excess
+        // requests must wait before they get there.
+        if let Some(claim) = self.claim_in(share, &mut lease) {
+            Box::pin(claim.resize(|| self.used(share), length as usize)).await;
+        }
+
         let permit = Arc::clone(self.share(share))
             .acquire_many_owned(length)
             .await;
-        RequestLease(permit.ok().map(|permit| (share, permit)))
+        lease.permit = permit.ok().map(|permit| (share, permit));
+        lease
     }
 
     /// Tries to grow a request's memory reservation to `length` bytes, without waiting. Returns
-    /// whether enough memory was available.
+    /// whether the budget and the tenant's share allowed it. If not, the request must be rejected.
     pub(crate) fn try_grow(&self, lease: &mut RequestLease, length: usize) -> bool {
-        let acquire = |share, bytes| {
+        let suitable = [Share::of(length), Share::Large];
+        let current = lease.permit.as_ref().map(|(share, _)| *share);
+        current
+            .filter(|share| suitable.contains(share))
+            .into_iter()
+            .chain(suitable)
+            .any(|share| self.try_grow_in(share, lease, length))
+    }
+
+    fn try_grow_in(&self, share: Share, lease: &mut RequestLease, length: usize) -> bool {
+        if let Some(claim) = self.claim_in(share, lease)
+            && !claim.try_resize(self.used(share), length)
+        {
+            return false;
+        }
+
+        let acquire = |bytes: usize| {
             Arc::clone(self.share(share))
                 .try_acquire_many_owned(u32::try_from(bytes).ok()?)
                 .ok()
         };
-        let own = Share::of(length);
-        if let Some((share, held)) = &mut lease.0
-            && [own, Share::Large].contains(share)
-            && let Some(more) = acquire(*share, length.saturating_sub(held.num_permits()))
+        if let Some((current, held)) = &mut lease.permit
+            && *current == share
         {
-            held.merge(more);
-            return true;
+            let more = acquire(length.saturating_sub(held.num_permits()));
+            return more.map(|more| held.merge(more)).is_some();
         }
-        let found = [own, Share::Large]
-            .into_iter()
-            .find_map(|share| Some((share, acquire(share, length)?)));
-        found.map(|found| lease.0 = Some(found)).is_some()
+
+        let Some(permit) = acquire(length) else {
+            return false;
+        };
+        lease.permit = Some((share, permit));
+        true
+    }
+
+    /// Returns a request's claim on its tenant's part of `share`, and releases its claim on any
+    /// other. Returns `None` if the tenant is not limited.
+    fn claim_in<'a>(&self, share: Share, lease: &'a mut RequestLease) -> Option<&'a mut Claim> {
+        let holder = lease.holder.as_ref()?;
+        lease.claim.take_if(|(current, _)| *current != share);
+
+        let new = || (share, self.0.holdings[share as usize].claim(Some(holder)));
+        Some(&mut lease.claim.get_or_insert_with(new).1)
     }
 
     /// Waits until a background task may copy records of a topic. Returns immediately unless the
@@ -233,6 +302,10 @@ impl Memory {
 
     fn share(&self, share: Share) -> &Arc<Semaphore> {
         &self.0.requests[share as usize]
+    }
+
+    fn used(&self, share: Share) -> usize {
+        share.bytes() - self.share(share).available_permits()
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -11,10 +11,13 @@ use crate::auth::Principal;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::holdings::{Claim, Holder, Holdings};
 use crate::service::topics::Topic;
 use pubsub_core::Mono;
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::GroupId;
+use pubsub_core::limits::INBOX_MAX;
+use pubsub_core::pool::Pool;
 use pubsub_core::quota::{EXCHANGE_MS, Exceeded, Ledger, Quota, Rate};
 use pubsub_core::wire::error::ProblemCode;
 use std::collections::BTreeMap;
@@ -31,8 +34,21 @@ const READ_RETRY_MS_MAX: u64 = pubsub_core::limits::GROUP_SESSION_MS / 3;
 const RESPONSES_PER_SECOND: u64 = 4;
 
 /// The state of quotas on this broker.
-#[derive(Default)]
-pub(super) struct Quotas(Mutex<State>);
+pub(super) struct Quotas {
+    state: Mutex<State>,
+    /// The administrative changes that wait for the controller. On the controller, these include
+    /// the changes that other brokers have forwarded.
+    changes: Holdings,
+}
+
+impl Default for Quotas {
+    fn default() -> Self {
+        Self {
+            state: Mutex::default(),
+            changes: Holdings::new(INBOX_MAX),
+        }
+    }
+}
 
 #[derive(Default)]
 struct State {
@@ -159,7 +175,8 @@ impl Service {
     /// Runs `act` on the quota state, configured with the tenants of the newest cluster metadata.
     /// Returns `None` if this broker has no metadata yet.
     fn with_accounts<T>(&self, act: impl FnOnce(&mut Accounts<'_>) -> T) -> Option<T> {
-        let mut state = self.quotas.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.quotas.state.lock();
+        let mut state = state.unwrap_or_else(PoisonError::into_inner);
         let State {
             ledger,
             connections,
@@ -200,6 +217,31 @@ impl Service {
     pub(crate) fn pool_percent(&self, tenant: &str) -> Option<u64> {
         let image = self.broker.image()?;
         image.tenants.get(tenant)?.quotas.pool_percent
+    }
+
+    /// Counts administrative changes as waiting for the controller, until the claim is dropped.
+    ///
+    /// # Errors
+    /// 503 if they exceed the share of the caller's tenant.
+    pub(super) fn admit_changes(&self, cx: &Context, count: usize) -> ServiceResult<Claim> {
+        let image = self.broker.image();
+        let holder = image.and_then(|image| Holder::of(&cx.principal, &image));
+        let changes = &self.quotas.changes;
+
+        let mut claim = changes.claim(holder.as_ref());
+        if claim.try_resize(changes.total(), count) {
+            return Ok(claim);
+        }
+
+        let detail = "the tenant has more changes waiting for the controller than its quota \
+            pool_percent allows; nothing was changed; send fewer changes at a time";
+        Err(ServiceError::new(ProblemCode::Overloaded, detail).retry_after_ms(1_000))
+    }
+
+    /// Sets the metrics of the changes that wait for the controller.
+    pub(super) fn show_waiting_changes(&self) {
+        let pools = &self.broker.inner.metrics.pools;
+        pools.set(Pool::AdminChanges, self.quotas.changes.total(), INBOX_MAX);
     }
 
     /// Checks a whole publish request against the quotas, and counts its bytes against the publish

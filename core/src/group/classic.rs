@@ -13,15 +13,19 @@ use super::transactions::InTransaction;
 use super::{CommitOffset, GroupError, GroupReply, GroupRequest, Held, JoinTopic, Reader};
 use crate::Mono;
 use crate::control::Ticket;
+use crate::control::image::Tenants;
 use crate::ids::{ConsumerId, GroupId, TopicId, TopicName, TopicPartition};
 use crate::limits::GROUP_SESSION_MS_MAX;
+use crate::pool;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The minimum time for which an inactive member is remembered, in milliseconds.
 const REMEMBERED_MS_MIN: u64 = 60_000;
-/// The maximum number of group members that a broker remembers. If this limit is exceeded, the
-/// member that would expire first is evicted and has to rejoin.
+/// The maximum number of group members that a broker remembers. See [`Members::make_room`].
 const MEMBERS_MAX: usize = 50_000;
+/// The number of members that remain after an eviction. Choosing them takes a pass over all
+/// members, so one eviction makes room for many joins.
+const MEMBERS_KEPT: usize = MEMBERS_MAX - MEMBERS_MAX / 100;
 
 /// A member's group and id. The coordinator identifies a static member by the instance id that is
 /// embedded in the member id. See [`split`].
@@ -537,9 +541,34 @@ impl Members {
         (self.expiries.len() - expired.count(), MEMBERS_MAX)
     }
 
+    /// Evicts members if there are too many. The broker calls this after each step.
+    ///
+    /// The tenants with the most members lose those that would expire first. An evicted member has
+    /// to rejoin.
+    pub fn make_room(&mut self, tenants: &Tenants) {
+        if self.members.len() <= MEMBERS_MAX {
+            return;
+        }
+
+        let mut kept: Vec<_> = std::mem::take(&mut self.expiries)
+            .into_iter()
+            .rev()
+            .collect();
+        pool::truncate_fairly(&mut kept, MEMBERS_KEPT, |(_, (group, _))| {
+            tenants.of(group.as_str()).map(|(name, _)| name)
+        });
+
+        let mut all = std::mem::take(&mut self.members);
+        self.members = kept
+            .iter()
+            .filter_map(|(_, id)| all.remove_entry(id))
+            .collect();
+        self.expiries = kept.into_iter().collect();
+    }
+
     fn expire(&mut self, now: Mono) {
         while let Some((expires, id)) = self.expiries.first()
-            && (*expires <= now || self.members.len() > MEMBERS_MAX)
+            && *expires <= now
         {
             self.members.remove(id);
             self.expiries.pop_first();

@@ -1,4 +1,5 @@
-//! Enforces the quota on groups for the coordinators of one broker.
+//! Enforces the quota on groups for the coordinators of one broker. A consumer without a group
+//! counts as a group once it has committed an offset.
 
 use super::{Exceeded, Quota};
 use crate::control::image::Tenants;
@@ -14,6 +15,8 @@ pub struct GroupCensus {
     /// The groups on this broker are kept by name. A group whose workers wait on an empty topic
     /// exists only during their requests, and must not count against itself between them.
     here: BTreeMap<String, BTreeSet<GroupId>>,
+    /// The consumers without a group on this broker.
+    consumers: GroupCounts,
     elsewhere: GroupCounts,
 }
 
@@ -50,12 +53,26 @@ impl GroupCensus {
         self.elsewhere = elsewhere;
     }
 
+    /// Counts the consumers without a group on this broker, given the tenant of each.
+    pub fn recount_consumers<'a>(&mut self, tenants: impl Iterator<Item = &'a str>) {
+        let mut counts = BTreeMap::<&str, u64>::new();
+        for tenant in tenants {
+            *counts.entry(tenant).or_default() += 1;
+        }
+
+        self.consumers = counts
+            .into_iter()
+            .map(|(tenant, count)| (tenant.to_owned(), count))
+            .collect();
+    }
+
     /// Returns how many groups of each tenant this broker coordinates.
     pub fn counts(&self) -> GroupCounts {
-        self.here
-            .iter()
-            .map(|(tenant, groups)| (tenant.clone(), count(groups)))
-            .collect()
+        let mut counts = self.consumers.clone();
+        for (tenant, groups) in &self.here {
+            *counts.entry(tenant.clone()).or_default() += count(groups);
+        }
+        counts
     }
 
     /// Counts a group that is about to be created.
@@ -70,18 +87,39 @@ impl GroupCensus {
             return Ok(());
         };
 
-        let elsewhere = self.elsewhere.get(name).copied().unwrap_or(0);
-        let here = self.here.entry(name.to_owned()).or_default();
-        if !here.contains(group) && count(here).saturating_add(elsewhere) >= limit {
-            return Err(Exceeded {
-                tenant: name.to_owned(),
-                quota: Quota::Groups,
-                limit,
-                wait_ms: 0,
-            });
+        if !self.here.get(name).is_some_and(|here| here.contains(group)) {
+            self.check(name, limit)?;
+            let here = self.here.entry(name.to_owned()).or_default();
+            here.insert(group.clone());
         }
-        here.insert(group.clone());
         Ok(())
+    }
+
+    /// Counts a consumer without a group that is about to commit its first offset.
+    ///
+    /// # Errors
+    /// Fails if the tenant `name` has reached its quota for groups.
+    pub fn admit_consumer(&mut self, tenants: &Tenants, name: &str) -> Result<(), Exceeded> {
+        if let Some(limit) = tenants.get(name).and_then(|tenant| tenant.quotas.groups) {
+            self.check(name, limit)?;
+            *self.consumers.entry(name.to_owned()).or_default() += 1;
+        }
+        Ok(())
+    }
+
+    fn check(&self, name: &str, limit: u64) -> Result<(), Exceeded> {
+        let of = |counts: &GroupCounts| counts.get(name).copied().unwrap_or(0);
+        let here = self.here.get(name).map_or(0, count) + of(&self.consumers);
+        if here.saturating_add(of(&self.elsewhere)) < limit {
+            return Ok(());
+        }
+
+        Err(Exceeded {
+            tenant: name.to_owned(),
+            quota: Quota::Groups,
+            limit,
+            wait_ms: 0,
+        })
     }
 }
 
@@ -115,5 +153,12 @@ mod tests {
 
         census.recount(&tenants, groups.iter(), GroupCounts::new());
         assert_eq!(census.counts(), GroupCounts::from([("a".to_owned(), 1)]));
+
+        // Consumers without a group use the same quota.
+        census.recount_consumers(["a"].into_iter());
+        assert!(census.admit_consumer(&tenants, "a").is_ok());
+        assert!(census.admit_consumer(&tenants, "a").is_err());
+        assert!(census.admit(&tenants, &id("a.2")).is_err());
+        assert_eq!(census.counts(), GroupCounts::from([("a".to_owned(), 3)]));
     }
 }

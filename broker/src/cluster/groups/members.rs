@@ -128,6 +128,11 @@ async fn run(broker: Broker, mut inbox: mpsc::Receiver<Message>) {
                 }
             }
         }
+
+        // Without an image no topic is known, and no client can join.
+        if let Some(image) = &image {
+            members.make_room(&image.tenants);
+        }
     }
 }
 

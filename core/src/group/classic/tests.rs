@@ -254,7 +254,8 @@ fn a_topic_that_a_join_omits_is_left_and_members_are_bounded_in_time_and_number(
     for number in 0..MEMBERS_MAX + 10 {
         world.request(without_topics(&number.to_string())).unwrap();
     }
-    assert!(world.members.members.len() <= MEMBERS_MAX + 1);
+    world.members.make_room(&Tenants::default());
+    assert_eq!(world.members.members.len(), MEMBERS_KEPT);
     world.now += REMEMBERED_MS_MIN;
     assert_eq!(world.heartbeat("a", 0), Err(MemberError::Rejoin));
     let Members {
@@ -313,4 +314,29 @@ fn heartbeats_do_not_keep_a_member_that_does_not_join_again_within_its_rebalance
     world.now += SESSION_MS / 2;
     assert_eq!(world.heartbeat("a", generation), Err(MemberError::Unknown));
     assert_eq!(world.join("b", &[]).1, [0, 1]);
+}
+
+#[test]
+fn leaked_members_of_one_tenant_do_not_evict_a_member_with_a_shorter_session() {
+    let mut tenant = crate::wire::tenants::Tenant::default();
+    tenant.prefix = "a.".to_owned();
+    let tenants = Tenants::from(BTreeMap::from([("a".to_owned(), tenant)]));
+    let mut world = World::default();
+    let (generation, _) = world.join("b", &[]);
+
+    for number in 0..MEMBERS_MAX {
+        let group = GroupId::try_from(format!("a.{number}")).unwrap();
+        let joined = world.request(Request::Join {
+            member: (group, id("leaked").1),
+            protocol: "range".to_owned(),
+            topics: Vec::new(),
+            session_ms: 2 * REMEMBERED_MS_MIN,
+            options: Options::default(),
+        });
+        assert!(joined.is_ok());
+        world.members.make_room(&tenants);
+    }
+
+    assert_eq!(world.members.usage(world.now), (MEMBERS_KEPT, MEMBERS_MAX));
+    assert_eq!(world.heartbeat("b", generation), Ok(Reply::Done));
 }

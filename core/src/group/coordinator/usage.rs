@@ -4,9 +4,10 @@ use super::Groups;
 use crate::group::GroupRequest;
 use crate::group::kafka::Operation;
 use crate::group::transactions::IDS_MAX;
-use crate::ids::GroupId;
+use crate::ids::{GroupId, Reader};
 use crate::limits::{INBOX_MAX, WORK_WEIGHT_MAX};
 use crate::pool::Pool;
+use crate::tenancy::tenant_of_reader;
 
 impl Groups {
     /// Returns the group that `request` would create, if any.
@@ -39,6 +40,26 @@ impl Groups {
             | GroupRequest::ListTransactions => None,
         }?;
         (!self.exists(group) && self.pending.of(group).is_empty()).then_some(group)
+    }
+
+    /// Returns the tenant for which `request` would store the first offset of a consumer without a
+    /// group, if any.
+    pub fn tenant_of_new_consumer(&self, request: &GroupRequest) -> Option<String> {
+        let tenant_if_new = |reader: &Reader| {
+            let tenant = tenant_of_reader(reader)?;
+            (!self.positions.has_reader(reader)).then(|| tenant.to_owned())
+        };
+
+        match request {
+            GroupRequest::Commit(commit) => tenant_if_new(&commit.reader),
+            GroupRequest::Import { progress, .. } => tenant_if_new(&progress.reader()),
+            _ => None,
+        }
+    }
+
+    /// Returns the tenant of each consumer that has one, and that has offsets but no group.
+    pub fn tenants_of_consumers(&self) -> impl Iterator<Item = &str> {
+        self.positions.readers().filter_map(tenant_of_reader)
     }
 
     /// Returns each of this coordinator's pools with its usage and its limit.

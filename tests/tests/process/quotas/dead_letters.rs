@@ -18,7 +18,7 @@ pub(super) async fn fail_job(team: &Team, topic: &str, group: &str) -> String {
     group
 }
 
-async fn work(team: &Team, group: &str) -> Value {
+pub(super) async fn work(team: &Team, group: &str) -> Value {
     get(team, 1, &format!("/groups/{group}")).await.expect(200)["work"][0].clone()
 }
 

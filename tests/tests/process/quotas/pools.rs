@@ -7,8 +7,7 @@ use super::groups::{create, of_one_coordinator};
 use super::{LARGE, WAIT_MAX, await_status, get};
 use anyhow::ensure;
 use futures::StreamExt;
-use pubsub_core::limits::{INBOX_MAX, STREAMS_MAX};
-use pubsub_core::memory::MEDIUM_REQUEST_BYTES_MAX;
+use pubsub_core::limits::INBOX_MAX;
 use pubsub_tests::cluster::Cluster;
 use pubsub_tests::cluster::await_condition::{eventually, scaled};
 use pubsub_tests::cluster::process::binary;
@@ -22,11 +21,15 @@ use std::sync::Arc;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
+/// The limit on streams of records that these tests give each broker.
+const STREAMS_MAX: usize = 256;
+
 #[derive(Clone, Copy, Debug)]
 enum Pool {
     StoredBytes,
     Partitions,
     Groups,
+    Consumers,
     PublishRate,
     Connections,
     Streams,
@@ -40,6 +43,9 @@ enum Pool {
     IdempotentProducers,
     RequestMemory,
     ResponseMemory,
+    DeadLetterWriters,
+    KafkaMembers,
+    Grants,
 }
 
 /// What keeps a pool exhausted until it is dropped.
@@ -56,6 +62,7 @@ async fn a_tenant_that_exhausts_each_pool_in_turn_does_not_disturb_another() {
         (Pool::StoredBytes, json!({"stored_bytes": LARGE})),
         (Pool::Partitions, json!({"partitions": 1})),
         (Pool::Groups, json!({"groups": 3})),
+        (Pool::Consumers, json!({"groups": 3})),
         (Pool::PublishRate, json!({"publish_bytes_per_second": 100})),
         (Pool::Connections, json!({"connections": 1})),
         (Pool::Streams, json!({"pool_percent": 80})),
@@ -64,8 +71,9 @@ async fn a_tenant_that_exhausts_each_pool_in_turn_does_not_disturb_another() {
         (Pool::IdempotentProducers, json!({})),
         (Pool::ResponseMemory, json!({})),
         (Pool::Metadata, json!({"pool_percent": 1})),
+        (Pool::DeadLetterWriters, json!({"partitions": 1})),
         // This comes last, because brokers free the memory only some time after the row ends.
-        (Pool::RequestMemory, json!({})),
+        (Pool::RequestMemory, json!({"pool_percent": 80})),
     ])
     .await;
 }
@@ -78,6 +86,8 @@ async fn a_tenant_that_exhausts_a_large_pool_does_not_disturb_another() {
         (Pool::DelayedPublishes, json!({"pool_percent": 1})),
         (Pool::IdempotencyKeys, json!({})),
         (Pool::LagSeries, json!({})),
+        (Pool::KafkaMembers, json!({})),
+        (Pool::Grants, json!({})),
     ])
     .await;
 }
@@ -85,7 +95,7 @@ async fn a_tenant_that_exhausts_a_large_pool_does_not_disturb_another() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenant_without_a_share_can_open_every_stream() {
     let _alone = alone().await;
-    let cluster = Arc::new(Cluster::ready(settings()).await);
+    let cluster = start_cluster().await;
     let team = Team::create(&cluster, 1, json!({})).await;
 
     let mut streams = Vec::new();
@@ -97,10 +107,18 @@ async fn a_tenant_without_a_share_can_open_every_stream() {
     assert_eq!(open_stream(&team).await.status(), 503);
 }
 
-/// For each row, creates a tenant with the row's quotas, and has it exhaust the pool.
+async fn start_cluster() -> Arc<Cluster> {
+    let mut settings = settings();
+    let streams = ("PUBSUB_MAX_STREAMS".to_owned(), STREAMS_MAX.to_string());
+    settings.environment.push(streams);
+    Arc::new(Cluster::ready(settings).await)
+}
+
+/// For each row, creates a tenant with the row's quotas, and has it exhaust the pool. Then checks
+/// that every pool has its metrics.
 async fn exhaust_in_turn(rows: Vec<(Pool, Value)>) {
     let _alone = alone().await;
-    let cluster = Arc::new(Cluster::ready(settings()).await);
+    let cluster = start_cluster().await;
     let neighbor = Team::create(&cluster, 1, json!({})).await;
     let window = json!({"dedup_window_ms": 3_600_000});
     let altered = neighbor.json(1, "PATCH /admin/topics/TOPIC", &window).await;
@@ -112,18 +130,17 @@ async fn exhaust_in_turn(rows: Vec<(Pool, Value)>) {
         let greedy = Team::create(&cluster, 1, quotas).await;
         let _held = exhaust(pool, &greedy, &neighbor).await;
 
-        // Tenants have no share of the memory for large requests, so only smaller ones are safe.
-        let record_bytes = if matches!(pool, Pool::RequestMemory) {
-            MEDIUM_REQUEST_BYTES_MAX / 2
-        } else {
-            LARGE / 5
-        };
-        let group = work_as_usual(&neighbor, round, record_bytes).await;
+        let group = work_as_usual(&neighbor, round).await;
         back_up(&neighbor, round, &group).await;
         if matches!(pool, Pool::LagSeries) {
             let series = format!("pubsub_group_lag{{group=\"{group}\"");
             await_metric(&neighbor, &series, 1).await;
         }
+    }
+
+    for pool in pubsub_core::pool::Pool::ALL {
+        let series = format!("pubsub_pool_limit{{pool=\"{}\"}}", pool.name());
+        await_metric(&neighbor, &series, 1).await;
     }
 }
 
@@ -144,6 +161,14 @@ async fn exhaust(pool: Pool, team: &Team, neighbor: &Team) -> Held {
         }
         Pool::Groups => {
             await_status(507, async || create(team, &new_name()).await).await;
+        }
+        Pool::Consumers => {
+            team.publish(1, 1).await.expect(200);
+            await_status(507, async || {
+                let commit = json!({"topic": team.topic, "consumer_id": new_name(), "offset": 0});
+                team.json(1, "POST /commit", &commit).await
+            })
+            .await;
         }
         Pool::PublishRate => {
             team.publish(1, LARGE).await.expect(200);
@@ -189,6 +214,9 @@ async fn exhaust(pool: Pool, team: &Team, neighbor: &Team) -> Held {
         Pool::IdempotentProducers => exhaust::idempotent_producers(team).await,
         Pool::RequestMemory => held.sockets = exhaust::request_memory(team).await,
         Pool::ResponseMemory => held.sockets = exhaust::response_memory(team).await,
+        Pool::DeadLetterWriters => exhaust::dead_letter_writers(team).await,
+        Pool::KafkaMembers => exhaust::kafka_members(team, neighbor).await,
+        Pool::Grants => exhaust::grants(team).await,
     }
     held
 }
@@ -237,10 +265,11 @@ async fn publish_with_key(team: &Team) -> Value {
 
 /// Publishes, consumes, and dead-letters a job in a new group. Returns that group, whose
 /// coordinator is the one that the other tenant's workers use.
-async fn work_as_usual(team: &Team, round: u64, record_bytes: usize) -> String {
+async fn work_as_usual(team: &Team, round: u64) -> String {
     assert_eq!(publish_with_key(team).await["duplicate"], true);
+    // These requests need the memory for large ones.
     for _ in 0..2 {
-        team.publish(1, record_bytes).await.expect(200);
+        team.publish(1, LARGE / 5).await.expect(200);
     }
     let delayed = "POST /topics/TOPIC/publish?delay_ms=3600000";
     team.json(1, delayed, &json!({"value": 1}))

@@ -1,19 +1,23 @@
 //! How a tenant exhausts the pools that take more than a few requests. Each function also checks
 //! that the pool, or the tenant's share of it, is exhausted.
 
+use super::super::dead_letters::{fail_job, work};
 use super::super::groups::of_one_coordinator;
 use super::super::replicas::{Placement, kafka_create};
-use super::super::{LARGE, WAIT_MAX, await_status, get};
+use super::super::{WAIT_MAX, await_status, get};
 use super::await_metric;
 use anyhow::ensure;
 use futures::StreamExt;
 use futures::future::join_all;
+use pubsub_core::access::GRANTS_MAX;
 use pubsub_core::delay::partition_of;
 use pubsub_core::group::transactions::TENANT_IDS_MAX;
 use pubsub_core::ids::{TopicId, TopicPartition};
+use pubsub_core::kafka::Api;
+use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::limits::{
-    BODIES_BYTES_MAX, BODY_BYTES_MAX, DEDUP_BYTES_MAX, DELAY_WAITING_MAX, LARGE_RECORD_BYTES_MAX,
-    METADATA_BYTES_MAX, PRODUCERS_MAX, WORK_WEIGHT_MAX,
+    BODIES_BYTES_MAX, BODY_BYTES_MAX, DEDUP_BYTES_MAX, DELAY_WAITING_MAX, GROUP_SESSION_MS_MAX,
+    LARGE_RECORD_BYTES_MAX, METADATA_BYTES_MAX, PRODUCERS_MAX, WORK_WEIGHT_MAX,
 };
 use pubsub_core::wire::client::partition_of_key;
 use pubsub_tests::cluster::await_condition::eventually;
@@ -182,6 +186,7 @@ pub(super) async fn idempotent_producers(team: &Team) {
 }
 
 /// Begins Kafka requests of the largest size, and returns their connections without finishing them.
+/// The team's share must be 80 %, which has room for all but one of them.
 pub(super) async fn request_memory(team: &Team) -> Vec<TcpStream> {
     let address = team.cluster.place(1).kafka;
     let length = u32::try_from(BODY_BYTES_MAX).unwrap();
@@ -195,8 +200,10 @@ pub(super) async fn request_memory(team: &Team) -> Vec<TcpStream> {
     }
 
     let series = "pubsub_pool_usage{pool=\"request_memory\"}";
-    await_metric(team, series, BODIES_BYTES_MAX as u64).await;
-    let refused = team.publish(1, LARGE).await;
+    await_metric(team, series, (BODIES_BYTES_MAX - BODY_BYTES_MAX) as u64).await;
+
+    // HTTP bodies count toward the same share. This one would fit in the pool.
+    let refused = team.publish(1, BODY_BYTES_MAX / 2).await;
     refused.expect_problem(503, "OVERLOADED");
     sockets
 }
@@ -226,4 +233,98 @@ pub(super) async fn response_memory(team: &Team) -> Vec<TcpStream> {
     // A broker disconnects slow readers only while other reads wait for memory.
     await_metric(team, "pubsub_stalled_connections_closed_total", 1).await;
     sockets
+}
+
+/// Fails a job in more queues than a broker has writers. The team's quota on partitions must leave
+/// no room for a dead-letter topic, so that brokers keep retrying the dead letters.
+pub(super) async fn dead_letter_writers(team: &Team) {
+    team.publish(1, 1).await.expect(200);
+
+    let mut last = String::new();
+    for group in of_one_coordinator(team, "failing").take(40) {
+        let (_, unprefixed) = group.split_once('.').unwrap();
+        last = fail_job(team, &team.topic, unprefixed).await;
+    }
+
+    eventually("the dead letter cannot be written", WAIT_MAX, async || {
+        let work = work(team, &last).await;
+        ensure!(work["dead_letter_error"].is_string(), "{work}");
+        Ok(())
+    })
+    .await;
+}
+
+/// Leaks more members than broker 1 remembers, and checks that a member of the neighbor stays in
+/// its group, although its session ends sooner than theirs.
+pub(super) async fn kafka_members(team: &Team, neighbor: &Team) {
+    const MEMBERS: usize = 50_100;
+    const PIPELINED: usize = 30;
+    let address = team.cluster.place(1).kafka;
+
+    // Members of a missing topic are known to this broker only, so they join quickly.
+    let missing = format!("{}.missing", team.name);
+    let session_ms = i32::try_from(GROUP_SESSION_MS_MAX).unwrap();
+    let kafka = Connection::authenticated(address, &team.token).await;
+    let mut kafka = kafka.unwrap();
+    for first in (0..MEMBERS).step_by(PIPELINED) {
+        for number in first..first + PIPELINED {
+            let group = format!("{}.{number}", team.name);
+            send_join(&mut kafka, &group, &missing, session_ms).await;
+        }
+        for _ in 0..PIPELINED {
+            receive_generation(&mut kafka).await;
+        }
+    }
+    await_metric(team, "pubsub_pool_usage{pool=\"kafka_members\"}", 49_000).await;
+
+    let group = format!("{}.kafka", neighbor.name);
+    let kafka = Connection::authenticated(address, &neighbor.token).await;
+    let mut kafka = kafka.unwrap();
+    send_join(&mut kafka, &group, &neighbor.topic, 60_000).await;
+    let generation = receive_generation(&mut kafka).await;
+    let heartbeat = kafka.call(Api::Heartbeat, 0, |to| {
+        to.string(&group).i32(generation).string("member")
+    });
+    let response = heartbeat.await.unwrap();
+    assert_eq!(Reader::new(&response, false).i16(), Ok(0));
+}
+
+async fn send_join(kafka: &mut Connection, group: &str, topic: &str, session_ms: i32) {
+    let mut subscription = Writer::bare();
+    subscription.i16(0).i32(1).string(topic).i32(-1);
+    let subscription = [subscription.into_bytes()];
+
+    let sent = kafka.send(Api::JoinGroup, 0, |to| {
+        to.string(group).i32(session_ms).string("member");
+        to.string("consumer").i32(1).string("range");
+        to.bytes(&subscription)
+    });
+    sent.await.unwrap();
+}
+
+async fn receive_generation(kafka: &mut Connection) -> i32 {
+    let response = kafka.receive().await.unwrap();
+    let mut from = Reader::new(&response, false);
+    assert_eq!(from.i16(), Ok(0));
+    from.i32().unwrap()
+}
+
+/// Has an administrator fill the cluster with grants for the team, which cannot create any itself.
+pub(super) async fn grants(team: &Team) {
+    let accounts = [format!("{}/app", team.name)];
+    let grant = json!({"service_accounts": accounts, "topics": [team.topic], "allow": ["read"]});
+    let route = |number: usize| format!("PUT /admin/grants/{}-{number}", team.name);
+    assert_eq!(team.json(1, &route(0), &grant).await.status, 403);
+
+    let administrator = team.administrator();
+    let routes: Vec<String> = (0..GRANTS_MAX).map(route).collect();
+    for routes in routes.chunks(32) {
+        let sent = routes.iter().map(|it| administrator.json(1, it, &grant));
+        for answer in join_all(sent).await {
+            answer.expect(200);
+        }
+    }
+
+    let refused = administrator.json(1, &route(GRANTS_MAX), &grant).await;
+    assert_eq!(refused.status, 422, "{refused}");
 }
