@@ -10,6 +10,7 @@ use crate::limits::{
     OFFSET_METADATA_BYTES_MAX, POLL_BYTES_MAX, WORK_HELD_MAX, WORK_OPEN_MAX, WORK_REASON_BYTES_MAX,
 };
 use crate::record::{Batch, BatchError};
+use crate::selector::Selector;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -18,8 +19,8 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
 /// Request header of an export of progress. With the value `true`, the entries include discarded
-/// dead letters, which clients of release 0.3.0 cannot parse. It is not a query parameter, because
-/// brokers of that release reject unknown parameters.
+/// dead letters and selectors, which clients of release 0.3.0 cannot parse. It is not a query
+/// parameter, because brokers of that release reject unknown parameters.
 pub const WITH_DISCARDED_HEADER: &str = "x-pubsub-with-discarded";
 /// Response header of an export: the first offset that the partition retains.
 pub const LOG_START_HEADER: &str = "x-pubsub-log-start";
@@ -178,6 +179,10 @@ pub struct Progress {
     /// If present, the topic is a dead-letter topic, and this is all that the entry holds: it sets no committed offset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redriven: Option<RedrivenLetters>,
+    /// The selectors with which a consumer without a group has read the topic. Importing any requires feature level 9.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
+    pub selectors: Vec<Selector>,
 }
 
 /// The dead letters of one queue that have been redriven or discarded, in one partition.

@@ -16,7 +16,7 @@ pub use jobs::{
     RetryRequest,
 };
 pub use requests::{AckBody, TakeBody};
-pub use settings::{WorkSettings, WorkStatus};
+pub use settings::{SelectorStatus, WorkSettings, WorkStatus};
 
 use super::client::{Encoding, ReadRecord};
 use crate::ids::{BrokerId, Offset};
@@ -90,11 +90,11 @@ impl From<FlatRecord> for TakenRecord {
     }
 }
 
-/// Response to `POST /take`.
+/// Response to `POST /take`. For a request with `topics`, each record also has a `topic`, and `warnings` lists why matching topics were left out, if any were.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Taken {
-    /// The topic.
+    /// The topic of the records. If a request with `topics` gets no records, that selector.
     pub topic: String,
     /// The records. Each is reserved for this worker until it is acknowledged or `ack_wait_ms` has passed.
     pub records: Vec<TakenRecord>,

@@ -6,7 +6,7 @@
 #[allow(deprecated)]
 use super::GroupDetail;
 use crate::ids::Offset;
-use crate::wire::work::WorkStatus;
+use crate::wire::work::{SelectorStatus, WorkStatus};
 use serde::{Deserialize, Serialize};
 
 /// Response to `GET /groups`.
@@ -42,6 +42,9 @@ pub struct GroupStatus {
     /// Topics that the group uses as work queues.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub work: Vec<WorkStatus>,
+    /// The selectors that the group has stored. If several set the same default for a topic, the last one applies.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub selectors: Vec<SelectorStatus>,
     /// How its partitions are assigned; absent without members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub assignment: Option<GroupAssignment>,
@@ -62,6 +65,7 @@ impl GroupStatus {
             members,
             partitions,
             work,
+            selectors: Vec::new(),
             assignment: None,
         }
     }

@@ -1,6 +1,7 @@
 //! The request bodies with which workers take records and report their outcomes.
 
 use crate::ids::{ConsumerId, GroupId};
+use crate::selector::Selector;
 use serde::{Deserialize, Serialize};
 use std::mem::take;
 
@@ -10,8 +11,16 @@ use std::mem::take;
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = TakeRequest))]
 #[non_exhaustive]
 pub struct TakeBody {
-    /// The topic.
+    /// The topic. Required unless `topics` is set.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub topic: String,
+    /// Instead of `topic`: names and patterns, such as `urgent,orders.*`. All records of one response are from one topic, which the response and each record name in `topic`. Such a request cannot carry outcomes: send them to `POST /ack` with that topic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub topics: Option<Selector>,
+    /// With `topics`: take from a later item only while no earlier one has a record to deliver. By default, all topics take turns.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub priority: bool,
     /// The group whose workers share the records.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub group_id: GroupId,
@@ -60,6 +69,8 @@ impl TakeBody {
     pub fn new(outcomes: AckBody) -> Self {
         Self {
             topic: outcomes.topic,
+            topics: None,
+            priority: false,
             group_id: outcomes.group_id,
             consumer_id: None,
             max_records: None,

@@ -3,9 +3,11 @@
 use super::{BeginAt, Blocked, DeadLetterMode};
 use crate::access::{DEAD_LETTERS, Identity};
 use crate::limits::{WORK_ACK_WAIT_MS_DEFAULT, WORK_ATTEMPTS_DEFAULT, WORK_RATE_PERIOD_MS_DEFAULT};
+use crate::selector::Selector;
 use crate::work::Condition;
 use crate::work::backoff::{Backoff, Multiplier};
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
 /// Body of `PATCH /groups/{group}`: a group's settings for one topic. Omitted settings keep their values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -13,8 +15,11 @@ use serde::{Deserialize, Serialize};
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = GroupSettingsRequest))]
 #[non_exhaustive]
 pub struct WorkSettings {
-    /// The topic.
+    /// The topic, or names and patterns such as `orders.*`. Their settings apply to the topics that match now, and are stored for those that match later.
     pub topic: String,
+    /// With names and patterns: only store the settings, for topics on which the group has none yet. Those topics start at their beginning.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub defaults_only: bool,
     /// A record is dead-lettered after this many failed attempts, 1 to 1000; default 10.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_attempts: Option<u32>,
@@ -75,6 +80,7 @@ impl WorkSettings {
     pub fn new(topic: impl Into<String>) -> Self {
         Self {
             topic: topic.into(),
+            defaults_only: false,
             max_attempts: None,
             ack_wait_ms: None,
             dead_letter_topic: None,
@@ -118,6 +124,42 @@ impl WorkSettings {
                 .filter(|ms| *ms != WORK_RATE_PERIOD_MS_DEFAULT),
             ..self
         }
+    }
+}
+
+/// A selector that a group has stored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct SelectorStatus {
+    /// The names and patterns, such as `urgent,orders.*`.
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub topics: Selector,
+    /// The settings that were set for the selector. A matching topic gets them before its first job is delivered.
+    /// The fields are those of `PATCH /groups/{group}`.
+    #[cfg_attr(feature = "openapi", schema(value_type = Object))]
+    pub defaults: Map<String, Value>,
+}
+
+impl SelectorStatus {
+    /// Describes a stored selector.
+    pub fn new(topics: Selector, settings: &WorkSettings) -> Self {
+        let mut defaults = match serde_json::to_value(settings) {
+            Ok(Value::Object(fields)) => fields,
+            _ => Map::new(),
+        };
+        defaults.remove("topic");
+        Self { topics, defaults }
+    }
+
+    /// Returns the request that sets these defaults.
+    ///
+    /// # Errors
+    /// Fails if the defaults include a setting of a later release.
+    pub fn settings(&self) -> Result<WorkSettings, serde_json::Error> {
+        let mut fields = self.defaults.clone();
+        fields.insert("topic".to_owned(), self.topics.to_string().into());
+        serde_json::from_value(fields.into())
     }
 }
 
@@ -260,6 +302,7 @@ impl From<WorkStatus> for WorkSettings {
     fn from(work: WorkStatus) -> Self {
         Self {
             topic: work.topic,
+            defaults_only: false,
             max_attempts: Some(work.max_attempts),
             ack_wait_ms: Some(work.ack_wait_ms),
             dead_letter_topic: Some(work.dead_letter_topic),
