@@ -2,7 +2,7 @@
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help operator clients kafka kafka-differential kafka-record kafka-applications kafka-chaos kafka-clients kafka-suite acceptance redrive-test upgrade-test client-compatibility console example examples-test fuzz run setup test test-all check-macos lint fmt docs unit sim model model-test process chart helm damage chaos fault-matrix soak-busy-cpu soak-slow-syncs bench bench-peers bench-soak bench-dedup readers idle-partitions catch-up noisy-tenant slow-readers storage-scale key-lookup image dist install-test kind-up kind-test kind-down clean
+.PHONY: help operator clients kafka kafka-differential kafka-record kafka-applications kafka-chaos kafka-clients kafka-suite acceptance redrive-test upgrade-test client-compatibility console example examples-test fuzz run setup test test-all check-macos lint fmt docs unit sim model model-test process chart helm damage chaos fault-matrix soak-busy-cpu soak-slow-syncs bench bench-peers bench-fanout bench-soak bench-dedup readers idle-partitions catch-up noisy-tenant slow-readers storage-scale key-lookup image dist install-test kind-up kind-test kind-down clean
 
 # Shared by all checkouts of a machine, so that a fresh clone builds fast.
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/pubsub/target
@@ -165,6 +165,9 @@ bench: setup ## Measure publish and read rates on a temporary cluster, release b
 
 bench-peers: setup ## Compare with NATS JetStream and Kafka on this machine (ARGS="--rounds 5 --only batches", ARGS="--profile cloud --key-ratios", ARGS="--no-peers --before PROGRAM")
 	@scripts/bench-peers.sh $(ARGS)
+
+bench-fanout: setup ## Check capacity, memory, CPU time and failover with many live subscribers, beside NATS (ARGS="--only capacity --http2-streams 100000")
+	@scripts/bench-peers.sh --fanout $(ARGS)
 
 bench-soak: setup ## Check that throughput, p99, memory and disk use stay level at 70 % of the top rate (MINUTES=30, ARGS="--profile cloud")
 	@scripts/bench-peers.sh --no-peers --soak-minutes $(or $(MINUTES),30) $(ARGS)

@@ -3,6 +3,7 @@
 # It measures what the container image holds, or the program that PUBSUB_PROGRAM names. All arguments go to the load generator, e.g.
 # `--rounds 5 --only batches`, or `--before PROGRAM` to compare with another build too. With `--no-peers`, NATS and Kafka are neither
 # installed nor started. `--profile cloud` makes each sync longer by `--sync-ms` (2) and each round trip by `--round-trip-ms` (1).
+# `--fanout` measures many live subscribers instead, and needs no Kafka.
 # PUBSUB_BENCH_PROGRAM names a load generator that is already built.
 set -euo pipefail
 
@@ -16,13 +17,16 @@ say() {
     printf 'bench-peers: %s\n' "$*" >&2
 }
 
-install_peers() {
+install_nats() {
     if [ ! -x "$peers/nats-server-$nats" ]; then
         say "building nats-server $nats, once for this machine"
         PATH=$("$root/scripts/go.sh"):$PATH
         GOBIN=$peers go install "github.com/nats-io/nats-server/v2@$nats"
         mv "$peers/nats-server" "$peers/nats-server-$nats"
     fi
+}
+
+install_kafka() {
     for program in java mvn; do
         command -v "$program" >/dev/null || {
             say "$program is missing, which Kafka needs: install Java 17 or newer and Maven, e.g. apt-get install default-jdk-headless maven"
@@ -37,14 +41,16 @@ install_peers() {
     fi
 }
 
-with_peers=true
+with_nats=true
+with_kafka=true
 profile=loopback
 sync_ms=
 round_trip_ms=
 arguments=()
 while [ $# -gt 0 ]; do
     case $1 in
-    --no-peers) with_peers=false ;;
+    --no-peers) with_nats=false with_kafka=false ;;
+    --fanout) with_kafka=false && arguments+=("$1") ;;
     --profile=* | --sync-ms=* | --round-trip-ms=*)
         set -- "${1%%=*}" "${1#*=}" "${@:2}"
         continue
@@ -73,9 +79,13 @@ elif [ -n "$sync_ms$round_trip_ms" ]; then
     exit 2
 fi
 
-if "$with_peers"; then
-    install_peers
-    arguments+=(--nats "$peers/nats-server-$nats" --kafka "$peers/kafka-$kafka")
+if "$with_nats"; then
+    install_nats
+    arguments+=(--nats "$peers/nats-server-$nats")
+fi
+if "$with_kafka"; then
+    install_kafka
+    arguments+=(--kafka "$peers/kafka-$kafka")
 fi
 program=${PUBSUB_PROGRAM:-$target/$(uname -m)-unknown-linux-gnu/dist/pubsub}
 if [ -z "${PUBSUB_PROGRAM:-}" ]; then

@@ -16,7 +16,7 @@ use super::table::{BEFORE, KAFKA, NATS_SYNCED, OURS, Table};
 use super::target::Target;
 use super::threads::Threads;
 use super::transactions::Producers;
-use super::{admin, catch_up, drive, java, latency, soak, sweep};
+use super::{admin, catch_up, drive, fanout, java, latency, soak, sweep};
 use anyhow::{Context, ensure};
 use clap::{Parser, value_parser};
 use futures::future::try_join;
@@ -68,6 +68,10 @@ pub(crate) struct Args {
     /// Instead of the usual loads, run the soak test on Pubsub for this long.
     #[arg(long, group = "mode", conflicts_with_all = ["before", "only"], value_parser = value_parser!(u64).range(1..=10_000))]
     soak_minutes: Option<u64>,
+    /// Instead of the usual loads, measure many live subscribers. The parts, for --only, are
+    /// capacity, memory, broadcast, publish and failover.
+    #[arg(long, group = "mode", conflicts_with_all = ["before", "seconds"])]
+    fanout: bool,
     /// The time between two reports of the soak test, in seconds.
     #[arg(long, default_value_t = 60, value_parser = value_parser!(u64).range(1..))]
     report_seconds: u64,
@@ -80,6 +84,8 @@ pub(crate) struct Args {
     /// The first of the 500 ports that the servers may use.
     #[arg(long, default_value_t = 23_000, value_parser = value_parser!(u16).range(1_024..=65_000))]
     port_base: u16,
+    #[command(flatten)]
+    sizes: fanout::Sizes,
 }
 
 /// How long a load runs on a new topic before it is measured.
@@ -132,6 +138,9 @@ pub(crate) async fn compare(args: &Args) -> anyhow::Result<()> {
         .context("measure the disk and the network")?;
     println!("{}. Profile: {}.\n\n{baseline}", processor(), args.profile);
 
+    if args.fanout {
+        return fanout::run(&systems, &args.sizes, args.rounds, &args.only).await;
+    }
     if let Some(minutes) = args.soak_minutes {
         let interval = Duration::from_secs(args.report_seconds);
         return soak::run(&systems[0], Duration::from_secs(60 * minutes), interval).await;
@@ -188,6 +197,9 @@ pub(crate) async fn compare(args: &Args) -> anyhow::Result<()> {
 }
 
 fn loads(args: &Args) -> anyhow::Result<Vec<Load>> {
+    if args.fanout {
+        return Ok(Vec::new());
+    }
     if let Some(publishers) = args.publishers {
         return Ok(vec![Load::of(publishers)]);
     }

@@ -7,6 +7,7 @@ mod catch_up;
 mod client;
 mod compare;
 mod drive;
+mod fanout;
 mod fetch;
 mod figures;
 mod http;

@@ -1,7 +1,8 @@
-//! Three-server clusters on loopback. Each cluster has its own data directory, is measured through
-//! `/proc`, and is killed when dropped.
+//! Clusters of three servers, or of one, on loopback. Each cluster has its own data directory, is
+//! measured through `/proc`, and is killed when dropped.
 
 use anyhow::{Context, bail, ensure};
+use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -40,9 +41,28 @@ pub(crate) struct System {
     pub(crate) port_base: u16,
 }
 
-/// Three running servers.
+/// How many servers a cluster has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Layout {
+    /// Three servers.
+    Replicated,
+    /// One Pubsub broker, or one NATS server without JetStream.
+    Single,
+}
+
+impl Layout {
+    fn servers(self) -> usize {
+        match self {
+            Self::Replicated => 3,
+            Self::Single => 1,
+        }
+    }
+}
+
+/// Running servers.
 pub(crate) struct Cluster {
     system: System,
+    layout: Layout,
     // Declared before `data`, so that the servers are dropped before the directory that they write
     // to.
     children: Vec<Child>,
@@ -116,6 +136,15 @@ impl Cluster {
     /// # Errors
     /// Fails if a program cannot be run or a port is in use.
     pub(crate) fn start(system: &System) -> anyhow::Result<Self> {
+        Self::start_with(system, Layout::Replicated, &[])
+    }
+
+    /// Like [`Self::start`], with a layout and with environment variables for Pubsub's brokers.
+    pub(crate) fn start_with(
+        system: &System,
+        layout: Layout,
+        environment: &[(&str, String)],
+    ) -> anyhow::Result<Self> {
         eprintln!("starting {}", system.name);
         let program = &system.program;
         let ports = system.ports();
@@ -127,13 +156,16 @@ impl Cluster {
             })?;
         }
         let data = tempfile::Builder::new().prefix("pubsub-bench-").tempdir()?;
-        let children = match system.kind {
-            Kind::Pubsub => vec![pubsub(program, data.path(), system.port_base)?],
-            Kind::Nats { sync } => nats(program, data.path(), ports, sync)?,
-            Kind::Kafka { .. } => kafka(program, data.path(), ports)?,
+        let children = match (system.kind, layout) {
+            (Kind::Pubsub, _) => vec![pubsub(system, data.path(), layout, environment)?],
+            (Kind::Nats { sync }, Layout::Replicated) => nats(program, data.path(), ports, sync)?,
+            (Kind::Nats { .. }, Layout::Single) => vec![core_nats(program, data.path(), ports[0])?],
+            (Kind::Kafka { .. }, Layout::Replicated) => kafka(program, data.path(), ports)?,
+            (Kind::Kafka { .. }, Layout::Single) => bail!("Kafka runs only as three brokers"),
         };
         Ok(Self {
             system: system.clone(),
+            layout,
             children,
             data,
         })
@@ -188,11 +220,24 @@ impl Cluster {
             pids = self
                 .system
                 .ports()
-                .map(|port| listener(parent, port))
                 .into_iter()
+                .take(self.layout.servers())
+                .map(|port| listener(parent, port))
                 .collect::<Result<_, _>>()?;
         }
         Ok(pids)
+    }
+
+    /// Reads a memory size from `/proc/PID/status` of the server with this index, e.g. `VmHWM:`.
+    pub(crate) fn memory_kib(&self, index: usize, name: &str) -> anyhow::Result<u64> {
+        let pid = self.pids()?[index];
+        field(&fs::read_to_string(format!("/proc/{pid}/status"))?, name)
+    }
+
+    /// Sends SIGKILL to the server with this index. It is not restarted.
+    pub(crate) fn kill(&self, index: usize) -> anyhow::Result<()> {
+        let pid = Pid::from_raw(self.pids()?[index].cast_signed()).context("no process id")?;
+        Ok(kill_process(pid, Signal::KILL)?)
     }
 
     /// Reads the current resource usage of each server.
@@ -305,24 +350,25 @@ fn processor_us(stat: &str) -> anyhow::Result<u64> {
     Ok(ticks * 10_000)
 }
 
-fn pubsub(program: &Path, data: &Path, base: u16) -> anyhow::Result<Child> {
+fn pubsub(
+    system: &System,
+    data: &Path,
+    layout: Layout,
+    environment: &[(&str, String)],
+) -> anyhow::Result<Child> {
+    let base = system.port_base;
     let numbers = [
         ("--port-base", base),
         ("--election-port-base", base + 20),
         ("--discovery-port", base + 40),
         ("--kafka-port-base", base + KAFKA_PORTS),
     ];
-    let mut command = Command::new(program);
+    let mut command = Command::new(&system.program);
     command
-        .args([
-            "local",
-            "--brokers",
-            "3",
-            "--topic",
-            "",
-            "--no-restart",
-            "--data",
-        ])
+        .envs(environment.iter().cloned())
+        .args(["local", "--brokers"])
+        .arg(layout.servers().to_string())
+        .args(["--topic", "", "--no-restart", "--data"])
         .arg(data.join("data"));
     command.args(
         numbers
@@ -380,6 +426,14 @@ fn nats(program: &Path, data: &Path, ports: [u16; 3], sync: bool) -> anyhow::Res
         children.push(spawn(Command::new(program).arg("-c").arg(&file), &log)?);
     }
     Ok(children)
+}
+
+fn core_nats(program: &Path, data: &Path, port: u16) -> anyhow::Result<Child> {
+    let mut command = Command::new(program);
+    command
+        .args(["--addr", "127.0.0.1", "--port"])
+        .arg(port.to_string());
+    spawn(&mut command, &data.join("0.log"))
 }
 
 /// Starts three Kafka brokers. Two delay settings are shortened so that a deleted topic frees its
