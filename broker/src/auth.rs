@@ -4,18 +4,20 @@
 
 mod account;
 mod denied;
+mod end_user;
 mod jwt;
 pub(crate) mod oidc;
 mod principal;
 
 pub(crate) use denied::Denied;
+pub(crate) use end_user::{EndUser, Scope};
 pub(crate) use oidc::LoginProvider;
 
 use crate::cooldown::Cooldown;
 use account::Accounts;
 use oidc::Issuers;
 use pubsub_client::peer_auth::PeerSecret;
-use pubsub_client::ticket::{self, TICKET_PREFIX};
+use pubsub_client::ticket::{self, Claims, Kind, TICKET_PREFIX};
 use pubsub_core::access::accounts::{AccountPolicy, AccountToken};
 use pubsub_core::access::{GrantSpecs, Identity, Rights, TOKEN_BYTES_MAX};
 use pubsub_core::control::image::{Image, Tenants};
@@ -23,6 +25,7 @@ use sha2::{Digest, Sha256};
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Arc, RwLock};
+use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -92,6 +95,17 @@ impl Credential {
             groups_omitted: false,
         }
     }
+
+    /// Returns the claims of a ticket that stands for this credential, and that expires or is
+    /// revoked with it. `identity` may have fewer user groups than the credential's own.
+    fn claims(&self, identity: Identity, life: Duration) -> Claims {
+        let mut claims = Claims::new(identity, life);
+        claims.expires_ms = claims.expires_ms.min(self.ends);
+        claims.key = self.key.as_deref().map(str::to_owned);
+        claims.account = self.account.as_deref().cloned();
+        claims.groups_omitted = self.groups_omitted;
+        claims
+    }
 }
 
 impl From<jwt::Verified> for Credential {
@@ -155,6 +169,13 @@ pub(crate) enum Principal {
         access: Access,
         known: Result<Credential, Denied>,
         via: Option<Via>,
+    },
+    /// A client that sent a token for end users. It fails every check of a permission, in every
+    /// access mode. See [`Principal::filtered_end_user`] for what it may do.
+    EndUser {
+        known: Result<Arc<EndUser>, Denied>,
+        /// Whether the operation applies the token's filter to the records that it returns.
+        is_filtered: bool,
     },
 }
 
@@ -227,6 +248,10 @@ impl Access {
 
     /// Authenticates a request by its token and returns the principal.
     pub(crate) fn who(&self, token: Option<&str>, via: Option<Via>) -> Principal {
+        if let Some(token) = token.filter(|token| Kind::END_USER.is_prefix_of(token)) {
+            return self.end_user(token, via);
+        }
+
         let missing = "the request has no token: send the header `Authorization: Bearer TOKEN`";
         self.principal(via, || {
             self.subject(token.ok_or_else(|| Denied::Unknown(missing.to_owned()))?)
@@ -342,7 +367,11 @@ impl Access {
             .and_then(|secret| ticket::claims(secret, token));
         let why = "the ticket (a token from `pubsub token`, or a session cookie) was not signed with \
             this cluster's secret, or is truncated";
-        let claims = read.ok_or_else(|| Denied::Unknown(why.to_owned()))?;
+        self.credential_of(read.ok_or_else(|| Denied::Unknown(why.to_owned()))?)
+    }
+
+    /// Returns the credential that signed claims stand for.
+    fn credential_of(&self, claims: Claims) -> Result<Credential, Denied> {
         let key = claims.key.map(Arc::from);
         let account = claims.account.map(Arc::new);
         let found = Credential {

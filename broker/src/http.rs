@@ -15,6 +15,7 @@ mod redrive;
 mod route;
 mod routes;
 mod serve;
+mod tokens;
 mod ui;
 mod work;
 
@@ -34,8 +35,7 @@ use http::{HeaderName, HeaderValue, Method, Version, header};
 use hyper::body::Incoming;
 use pubsub_core::ids::{BrokerId, ClusterId, TopicId};
 use pubsub_core::wire::client::{
-    BROKER_HEADER, CLUSTER_ID_HEADER, FORWARDED_HEADER, HIGH_WATERMARK_HEADER, LEADER_EPOCH_HEADER,
-    LOG_END_HEADER, METADATA_HEADER, REQUEST_ID_HEADER, TOPIC_ID_HEADER,
+    BROKER_HEADER, FORWARDED_HEADER, REQUEST_ID_HEADER, TOPIC_ID_HEADER,
 };
 use route::{Matched, RouteIndex, router};
 use serve::leased::{lease_late, unleased_bytes};
@@ -192,11 +192,14 @@ fn wrap(routes: Router, stamp: Stamp, origins: Origins) -> Router {
     // This layer handles preflight requests from web pages that other brokers serve. It must run
     // before the CORS layer, which knows only the configured origins and would otherwise handle
     // those requests itself.
-    let router = router.layer(from_fn_with_state(
-        Arc::new(origins),
-        origin::refuse_foreign,
-    ));
-    router.layer(from_fn_with_state(stamp, stamp_answer))
+    let origins = Arc::new(origins);
+    let router = router
+        .layer(from_fn_with_state(origins.clone(), origin::refuse_foreign))
+        .layer(from_fn_with_state(stamp, stamp_answer));
+    if origins.named.is_empty() {
+        return router;
+    }
+    router.layer(from_fn_with_state(origins, origin::share_refusal))
 }
 
 fn cors(origins: &[String]) -> CorsLayer {
@@ -209,23 +212,13 @@ fn cors(origins: &[String]) -> CorsLayer {
                 .filter_map(|origin| HeaderValue::from_str(origin).ok()),
         )
     };
-    let shown = [
-        "retry-after",
-        BROKER_HEADER,
-        CLUSTER_ID_HEADER,
-        LEADER_EPOCH_HEADER,
-        HIGH_WATERMARK_HEADER,
-        LOG_END_HEADER,
-        METADATA_HEADER,
-        REQUEST_ID_HEADER,
-    ];
     CorsLayer::new()
         .allow_origin(origin)
         .allow_methods(Any)
         // List `Authorization` explicitly, because browsers do not include that header in the
         // wildcard `*`.
         .allow_headers([HeaderName::from_static("*"), header::AUTHORIZATION])
-        .expose_headers(shown.map(HeaderName::from_static))
+        .expose_headers(origin::EXPOSED_HEADERS.map(HeaderName::from_static))
 }
 
 /// The state of the middleware that checks every request and adds the common headers to its
@@ -304,7 +297,7 @@ impl Stamp {
         let headers = request.headers();
         let via = request.extensions().get().copied();
         let cx = match &self.access {
-            Some(access) => Context::new(access.who(access::token(headers), via), "http", via),
+            Some(access) => Context::new(access::principal(access, request, via), "http", via),
             None => Context::new(Principal::Anybody, "http", via),
         };
         let topic = || {

@@ -1,17 +1,21 @@
-//! `pubsub token`: issues short-lived tickets for users and the web console, and long-lived tokens
-//! for applications.
+//! `pubsub token`: issues short-lived tickets for users and the web console, long-lived tokens for
+//! applications, and tokens for an application's end users.
 
+use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::OutputArgs;
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use pubsub_client::peer_auth::PeerSecret;
 use pubsub_client::ticket;
 use pubsub_core::access::Subject;
 use pubsub_core::amount;
+use pubsub_core::wire::tokens::TokenRequest;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 use std::path::PathBuf;
 use std::time::Duration;
+
+const RETRY_DEADLINE: Duration = Duration::from_secs(10);
 
 pub(crate) const EXAMPLES: &str = "\
 Examples:
@@ -19,6 +23,7 @@ Examples:
   kubectl exec pubsub-broker-0 -- /pubsub token --for 8h          a ticket for the web console or a laptop
   pubsub token --as billing/worker                                to test a service account's permissions
   pubsub token new                                                for a program outside of Kubernetes
+  pubsub token end-user inbox --subject ann --key ann             for a browser that reads one user's records
 
 Without a subcommand, this command prints a ticket: a short-lived token that is signed with the cluster
 secret. A ticket is valid for at most 12 hours. It gives administrator rights, unless you limit it to the
@@ -55,6 +60,36 @@ enum TokenCommand {
         #[command(flatten)]
         output: OutputArgs,
     },
+    /// Create a short-lived token with which an end user can read some keys of one topic, and nothing else
+    #[command(
+        after_help = "Examples:\n  pubsub token end-user inbox --subject ann --key ann\n  \
+        pubsub token end-user inbox --subject ann --key-prefix team-7/ --for 1h"
+    )]
+    EndUser(Box<EndUserArgs>),
+}
+
+/// Arguments of `pubsub token end-user`.
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("allowed").required(true).multiple(true)))]
+struct EndUserArgs {
+    /// Name of the topic, which you must be allowed to read
+    topic: String,
+    /// Your application's name for the end user
+    #[arg(long, value_name = "NAME")]
+    subject: String,
+    /// Allow the records with this key; can be repeated
+    #[arg(long = "key", value_name = "KEY", group = "allowed")]
+    keys: Vec<String>,
+    /// Allow the records whose key starts with this text, which must end in a delimiter such as / or :; can be repeated
+    #[arg(long = "key-prefix", value_name = "TEXT", group = "allowed")]
+    key_prefixes: Vec<String>,
+    /// How long the token is valid, such as 30m or 8h
+    #[arg(long = "for", value_name = "TIME", default_value = "15m", value_parser = duration)]
+    life: Duration,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    connection: Connection,
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
@@ -77,21 +112,47 @@ struct NewToken {
 }
 
 /// Runs the command.
-pub(crate) fn run(args: TokenArgs) -> Result<(), Failure> {
-    if let Some(TokenCommand::New { output }) = args.command {
-        let random: [u8; 32] = rand::random();
-        let token = format!("pst_{}", hexadecimal(&random));
-        let sha256 = hexadecimal(&Sha256::digest(token.as_bytes()));
-        output.print(&NewToken { token, sha256 }, |made| {
-            format!(
-                "token    {}\nsha256   {}\n\nThe token is shown only once. To give it permissions, pass \
-                 its sha256 to `pubsub grant set --token-sha256`.",
-                made.token, made.sha256
-            )
-        });
-        return Ok(());
+pub(crate) async fn run(args: TokenArgs) -> Result<(), Failure> {
+    match args.command {
+        Some(TokenCommand::New { output }) => {
+            print_new(output);
+            Ok(())
+        }
+        Some(TokenCommand::EndUser(args)) => print_for_end_user(*args).await,
+        None => print_ticket(args.account, args.data, args.life),
     }
-    let subject = match args.account {
+}
+
+fn print_new(output: OutputArgs) {
+    let random: [u8; 32] = rand::random();
+    let token = format!("pst_{}", hexadecimal(&random));
+    let sha256 = hexadecimal(&Sha256::digest(token.as_bytes()));
+    output.print(&NewToken { token, sha256 }, |made| {
+        format!(
+            "token    {}\nsha256   {}\n\nThe token is shown only once. To give it permissions, pass \
+             its sha256 to `pubsub grant set --token-sha256`.",
+            made.token, made.sha256
+        )
+    });
+}
+
+async fn print_for_end_user(args: EndUserArgs) -> Result<(), Failure> {
+    let mut request = TokenRequest::new(args.subject).ttl(args.life);
+    request.keys = args.keys;
+    request.key_prefixes = args.key_prefixes;
+
+    let client = args.connection.client(RETRY_DEADLINE).await?;
+    let issued = client.end_user_token(&args.topic, &request).await?;
+    args.output.print(&issued, |issued| issued.token.clone());
+    Ok(())
+}
+
+fn print_ticket(
+    account: Option<String>,
+    data: Option<PathBuf>,
+    life: Duration,
+) -> Result<(), Failure> {
+    let subject = match account {
         Some(name) if name.split('/').count() == 2 => Subject::ServiceAccount(name),
         Some(name) => {
             return Err(Failure::usage(format!(
@@ -100,7 +161,7 @@ pub(crate) fn run(args: TokenArgs) -> Result<(), Failure> {
         }
         None => Subject::Administrator,
     };
-    crate::output::line(&ticket::issue(&secret(args.data)?, subject, args.life));
+    crate::output::line(&ticket::issue(&secret(data)?, subject, life));
     Ok(())
 }
 

@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use pubsub_api::access::accounts::AccountToken;
 use pubsub_api::access::{Identity, Subject};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -13,9 +14,51 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 pub const TICKET_PREFIX: &str = "pstt_";
 /// The maximum lifetime of a ticket.
 pub const TICKET_LIFE_MAX: Duration = Duration::from_secs(12 * 3_600);
-/// The string that is signed in place of an HTTP method in a ticket's signature. No request uses
-/// this method, so the signature of a request is never valid for a ticket.
-const METHOD: &str = "TICKET";
+
+const TICKET: Kind = Kind {
+    prefix: TICKET_PREFIX,
+    method: "TICKET",
+};
+
+/// A kind of signed token. A token of one kind is never valid as another, even with its prefix
+/// replaced. Only brokers use this.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct Kind {
+    prefix: &'static str,
+    /// The string that is signed in place of an HTTP method. No request uses this method, so the
+    /// signature of a request is never valid for a token.
+    method: &'static str,
+}
+
+impl Kind {
+    /// Tokens for end users. Brokers that do not know this kind reject it.
+    pub const END_USER: Self = Self {
+        prefix: "pste_",
+        method: "END-USER",
+    };
+
+    /// Returns whether `token` has this kind's prefix.
+    pub fn is_prefix_of(self, token: &str) -> bool {
+        token.starts_with(self.prefix)
+    }
+
+    /// Returns a token that holds `claims`. They are signed, but not encrypted.
+    pub fn sign(self, secret: &PeerSecret, claims: &impl Serialize) -> String {
+        let text = URL_SAFE_NO_PAD.encode(serde_json::to_vec(claims).expect("names and numbers"));
+        let signature = secret.sign(self.method, "", text.as_bytes());
+        format!("{}{text}.{signature}", self.prefix)
+    }
+
+    /// Returns a token's claims, or `None` if this cluster did not sign it as this kind.
+    pub fn read<T: DeserializeOwned>(self, secret: &PeerSecret, token: &str) -> Option<T> {
+        let (text, signature) = token.strip_prefix(self.prefix)?.split_once('.')?;
+        if !secret.verify(self.method, "", text.as_bytes(), signature) {
+            return None;
+        }
+        serde_json::from_slice(&URL_SAFE_NO_PAD.decode(text).ok()?).ok()
+    }
+}
 
 /// The contents of a ticket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,9 +101,7 @@ impl Claims {
 
     /// Signs these claims with the cluster secret, and returns the resulting ticket.
     pub fn sign(&self, secret: &PeerSecret) -> String {
-        let text = URL_SAFE_NO_PAD.encode(serde_json::to_vec(self).expect("names and numbers"));
-        let signature = secret.sign(METHOD, "", text.as_bytes());
-        format!("{TICKET_PREFIX}{text}.{signature}")
+        TICKET.sign(secret, self)
     }
 }
 
@@ -78,17 +119,25 @@ pub fn read(secret: &PeerSecret, ticket: &str) -> Option<(Subject, i64)> {
 
 /// Returns all claims of a ticket, or `None` if this cluster did not sign it.
 pub fn claims(secret: &PeerSecret, ticket: &str) -> Option<Claims> {
-    let (text, signature) = ticket.strip_prefix(TICKET_PREFIX)?.split_once('.')?;
-    if !secret.verify(METHOD, "", text.as_bytes(), signature) {
-        return None;
-    }
-    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(text).ok()?).ok()
+    TICKET.read(secret, ticket)
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn a_token_of_another_kind_is_no_ticket_even_with_the_prefix_of_one() {
+        let secret = PeerSecret::new("the secret of this cluster").unwrap();
+        let administrator = Claims::new(Identity::Administrator, Duration::from_secs(60));
+        let token = Kind::END_USER.sign(&secret, &administrator);
+        let relabelled = token.replacen(Kind::END_USER.prefix, TICKET_PREFIX, 1);
+
+        assert_eq!(Kind::END_USER.read(&secret, &token), Some(administrator));
+        assert_eq!(claims(&secret, &token), None);
+        assert_eq!(claims(&secret, &relabelled), None);
+    }
 
     #[test]
     fn a_ticket_is_read_by_its_own_cluster_and_nothing_in_it_can_be_changed() {

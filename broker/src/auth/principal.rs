@@ -1,7 +1,6 @@
 //! Authorization checks for a principal, and the messages of denials.
 
-use super::{Credential, Denied, Principal, Via};
-use pubsub_client::ticket::Claims;
+use super::{Credential, Denied, Principal, Via, end_user};
 use pubsub_core::access::{Action, Identity, Permission, Rights, What, quoted};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +17,9 @@ impl Principal {
     /// `None` for a principal whose token is not checked, such as the system, or any client while
     /// authentication is off.
     pub(crate) fn rights(&self) -> Option<Result<(Identity, Arc<Rights>), Denied>> {
+        if let Self::EndUser { known, .. } = self {
+            return Some(Err(end_user::refusal(known)));
+        }
         let Self::Somebody { access, known, .. } = self else {
             return None;
         };
@@ -65,9 +67,9 @@ impl Principal {
     }
 
     /// Returns the name of the tenant that the caller is a member of. If there are several, returns
-    /// the name that sorts first.
+    /// the name that sorts first. An end user counts toward the tenant of the token's issuer.
     pub(crate) fn tenant(&self) -> Option<Arc<str>> {
-        self.held()?.tenants().next().cloned()
+        self.issuer_or_self().held()?.tenants().next().cloned()
     }
 
     /// Returns whether the caller is a member of `tenant`.
@@ -85,7 +87,7 @@ impl Principal {
     /// Returns whether the token was signed with a key that this broker has not fetched yet. If so,
     /// wait for [`Principal::key_fetched`] and then verify the token again.
     pub(crate) fn awaits_key(&self) -> bool {
-        matches!(self, Self::Somebody { access, known: Err(Denied::KeyPending(_)), .. } if !access.only_warns())
+        matches!(self.issuer_or_self(), Self::Somebody { access, known: Err(Denied::KeyPending(_)), .. } if !access.only_warns())
     }
 
     /// Waits, for a few seconds at most, until the keys of the token's issuer have been fetched
@@ -95,7 +97,7 @@ impl Principal {
             access,
             known: Err(Denied::KeyPending(name)),
             ..
-        } = self
+        } = self.issuer_or_self()
             && let Some(issuer) = access.0.config.issuers.named(name)
         {
             issuer.fetched().await;
@@ -106,6 +108,7 @@ impl Principal {
     pub(crate) fn name(&self) -> String {
         match (self, self.identity()) {
             (_, Some(subject)) => subject.to_string(),
+            (Self::EndUser { known: Ok(user), .. }, None) => user.name().to_string(),
             (Self::System, None) => "system".to_owned(),
             _ => "anonymous".to_owned(),
         }
@@ -119,6 +122,9 @@ impl Principal {
                 known: Ok(Credential { ends, .. }),
                 ..
             } if *ends < i64::MAX => (ends - crate::clock::wall_ms()).max(1),
+            Self::EndUser {
+                known: Ok(user), ..
+            } => (user.expires_ms() - crate::clock::wall_ms()).max(1),
             _ => 0,
         }
     }
@@ -141,7 +147,7 @@ impl Principal {
     /// effect as soon as this broker learns of it.
     ///
     /// # Errors
-    /// See [`Denied`]. Never fails in `warn` mode.
+    /// See [`Denied`]. In `warn` mode, fails only for an end user.
     pub(crate) fn may(&self, action: Action, what: What<'_>) -> Result<(), Denied> {
         self.check(|subject, rights| match rights.allow(action, what) {
             Some(_) => Ok(()),
@@ -202,6 +208,7 @@ impl Principal {
     ) -> Result<(), Denied> {
         let (access, known, via) = match self {
             Self::Somebody { access, known, via } => (access, known, *via),
+            Self::EndUser { known, .. } => return Err(end_user::refusal(known)),
             Self::Undecided => return Err(Denied::Undecided),
             Self::System | Self::Anybody => return Ok(()),
         };
@@ -295,7 +302,7 @@ impl Principal {
                         .valid(known)
                         .is_ok_and(|subject| shown(&access.rights(subject)))
             }
-            Self::Undecided => false,
+            Self::Undecided | Self::EndUser { .. } => false,
             Self::System | Self::Anybody => true,
         }
     }
@@ -320,12 +327,8 @@ impl Principal {
             return Ok(None);
         };
         let sign = |identity: Identity| {
-            let mut claims = Claims::new(identity, life);
-            claims.expires_ms = claims.expires_ms.min(credential.ends);
-            claims.key = credential.key.as_deref().map(str::to_owned);
-            claims.account = credential.account.as_deref().cloned();
-            claims.groups_omitted = credential.groups_omitted;
-            Some(claims.sign(secret)).filter(|ticket| ticket.len() <= SESSION_TICKET_BYTES_MAX)
+            let ticket = credential.claims(identity, life).sign(secret);
+            Some(ticket).filter(|ticket| ticket.len() <= SESSION_TICKET_BYTES_MAX)
         };
         let ticket = sign(credential.identity.clone()).or_else(|| sign(self.to_store()?));
         ticket.map(Some).ok_or_else(|| {

@@ -4,7 +4,7 @@
 
 pub(crate) mod session;
 
-use crate::auth::Principal;
+use crate::auth::{Access, Principal, Via};
 use crate::http::route::Matched;
 use crate::http::serve::call::header_text;
 use crate::http::serve::query::{Query, decode};
@@ -13,7 +13,28 @@ use crate::service::context::Context;
 use crate::service::error::ServiceError;
 use axum::extract::Request;
 use http::{HeaderMap, Method, header};
+use pubsub_core::filter::Filter;
 use pubsub_core::wire::error::ProblemCode;
+use std::borrow::Cow;
+
+/// The query parameters that select a kind of read that is not for end users.
+const NOT_FOR_END_USERS: [&str; 3] = ["group_id", "consumer_id", "topics"];
+
+/// Authenticates a request. A token in the URL must be one for end users. It takes precedence, so
+/// that a session cookie in the same browser cannot lift the token's restrictions.
+pub(super) fn principal(access: &Access, request: &Request, via: Option<Via>) -> Principal {
+    match request.uri().query().and_then(token_in_query) {
+        Some(token) => access.end_user(&token, via),
+        None => access.who(token(request.headers()), via),
+    }
+}
+
+/// Returns the parameter `token`. This runs for every request, so it avoids a full [`Query`].
+fn token_in_query(query: &str) -> Option<Cow<'_, str>> {
+    let mut pairs = query.rsplit('&').filter_map(|pair| pair.split_once('='));
+    let (_, value) = pairs.find(|(name, _)| decode(name) == "token")?;
+    (!value.is_empty()).then(|| decode(value))
+}
 
 /// Returns a request's token. It comes from the `Authorization` header, or else from the cookie
 /// that [`session`] sets. Browsers need the cookie because their event streams can't send headers.
@@ -75,8 +96,8 @@ pub(super) fn check(
     request: &Request,
     route: Option<Matched<'_>>,
 ) -> Result<(), ServiceError> {
-    let who = &cx.principal;
-    let (Principal::Somebody { .. } | Principal::Undecided, Some(route)) = (who, route) else {
+    let is_checked = !matches!(cx.principal, Principal::System | Principal::Anybody);
+    let Some(route) = route.filter(|_| is_checked) else {
         return Ok(());
     };
     let method = request.method();
@@ -88,6 +109,16 @@ pub(super) fn check(
     let topic = named(&["{topic}", "{name}"], "topic");
     let group = named(&["{group}"], "group_id");
     let requires = route.properties.requires(method);
+
+    if cx.principal.end_user().is_some()
+        && route.properties.serves_end_users
+        && requires == Requires::Consume
+        && NOT_FOR_END_USERS.iter().all(|it| query.text(it).is_none())
+        && let Some(topic) = &topic
+    {
+        return cx.for_filtered_read(topic, Filter::default()).map(drop);
+    }
+
     cx.screen(requires, topic.as_deref(), group.as_deref())
         .inspect_err(|error| {
             // Audit only authorization failures. Any client can send unauthenticated requests, and

@@ -40,6 +40,7 @@ pub(super) struct Properties {
     methods: Vec<(Method, Requires)>,
     other_methods: Requires,
     is_audited: bool,
+    pub(super) serves_end_users: bool,
     pub(super) is_probe: bool,
     pub(super) is_on_probe_port: bool,
 
@@ -61,6 +62,7 @@ impl Properties {
         methods: Vec::new(),
         other_methods: Requires::Administrator,
         is_audited: false,
+        serves_end_users: false,
         is_probe: false,
         is_on_probe_port: false,
         is_local: false,
@@ -179,6 +181,13 @@ impl Route {
     /// offsets.
     pub(super) fn audited(mut self) -> Self {
         self.properties.is_audited = true;
+        self
+    }
+
+    /// Lets a token for end users reach the route's handler, which must call
+    /// `Context::for_filtered_read` and apply the filter that it returns.
+    pub(super) fn serves_end_users(mut self) -> Self {
+        self.properties.serves_end_users = true;
         self
     }
 

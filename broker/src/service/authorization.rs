@@ -69,7 +69,14 @@ impl Context {
 
     /// Requires the `read` permission on a topic, and on the group if one is given. A request that
     /// waits for records calls this again before each delivery.
+    ///
+    /// This is the only check that an end user can pass, and only with the context from
+    /// [`Context::for_filtered_read`].
     pub(super) fn may_consume(&self, topic: &str, group: Option<&GroupId>) -> ServiceResult<()> {
+        if let (Some(user), None) = (self.principal.filtered_end_user(), group) {
+            return Ok(user.may_read(topic)?);
+        }
+
         self.require(Action::Read, What::Topic(topic))?;
         group.map_or(Ok(()), |group| {
             self.require(Action::Read, What::Group(group.as_str()))

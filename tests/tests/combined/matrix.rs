@@ -4,9 +4,12 @@
 //! `rows.rs` lists the permissions that each operation needs. A principal that lacks those
 //! permissions must be rejected without any side effect. A principal with exactly those permissions
 //! must be served. `revocation.rs` tests requests that lose their permission while they wait.
-//! `indirect.rs` tests actions that brokers perform on a principal's behalf.
+//! `indirect.rs` tests actions that brokers perform on a principal's behalf. `end_users.rs` sends
+//! every operation with a token for end users, and `patterns.rs` tests what topic patterns reveal.
 
+mod end_users;
 mod indirect;
+mod patterns;
 mod principals;
 mod revocation;
 mod rows;

@@ -17,12 +17,28 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http::uri::Authority;
-use http::{HeaderMap, Method, Uri, header};
+use http::{HeaderMap, HeaderValue, Method, Uri, header};
 use pubsub_core::control::image::Image;
+use pubsub_core::wire::client::{
+    BROKER_HEADER, CLUSTER_ID_HEADER, HIGH_WATERMARK_HEADER, LEADER_EPOCH_HEADER, LOG_END_HEADER,
+    METADATA_HEADER, REQUEST_ID_HEADER,
+};
 use pubsub_core::wire::error::ProblemCode;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
+
+/// The response headers that pages of the listed origins may read.
+pub(crate) const EXPOSED_HEADERS: [&str; 8] = [
+    "retry-after",
+    BROKER_HEADER,
+    CLUSTER_ID_HEADER,
+    LEADER_EPOCH_HEADER,
+    HIGH_WATERMARK_HEADER,
+    LOG_END_HEADER,
+    METADATA_HEADER,
+    REQUEST_ID_HEADER,
+];
 
 /// The origins whose web pages may send requests that change the cluster's data or settings.
 #[derive(Clone, Debug, Default)]
@@ -71,16 +87,41 @@ pub(crate) async fn refuse_foreign(
     ServiceError::new(ProblemCode::ForeignOrigin, detail).into_response()
 }
 
+/// Lets a page of a listed origin read a refusal that was made before the CORS layer ran. Without
+/// these headers, the page could not tell an expired token from a network error.
+pub(crate) async fn share_refusal(
+    State(origins): State<Arc<Origins>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let origin = request.headers().get(header::ORIGIN).cloned();
+    let listed = origin.filter(|origin| origin.to_str().is_ok_and(|origin| origins.lists(origin)));
+    let mut response = next.run(request).await;
+
+    let headers = response.headers_mut();
+    if let Some(origin) = listed
+        && !headers.contains_key(header::ACCESS_CONTROL_ALLOW_ORIGIN)
+    {
+        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+        headers.append(header::VARY, HeaderValue::from_static("origin"));
+        for name in EXPOSED_HEADERS.map(HeaderValue::from_static) {
+            headers.append(header::ACCESS_CONTROL_EXPOSE_HEADERS, name);
+        }
+    }
+    response
+}
+
 impl Origins {
+    fn lists(&self, origin: &str) -> bool {
+        let mut named = self.named.iter();
+        named.any(|named| named == "*" || named == origin)
+    }
+
     /// Returns whether the page that sent a request is the broker's own, or has an allowed origin.
     fn allow(&self, uri: &Uri, headers: &HeaderMap) -> bool {
         let text = |name: &str| header_text(headers, name);
         let origin = text("origin");
-        if self
-            .named
-            .iter()
-            .any(|named| named == "*" || named == origin)
-        {
+        if self.lists(origin) {
             return true;
         }
         let host = host_of(uri, headers);
@@ -171,7 +212,7 @@ pub(crate) fn is_proxied_https(headers: &HeaderMap) -> bool {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use http::{HeaderName, HeaderValue};
+    use http::HeaderName;
 
     const EVIL: &str = "http://evil.example";
 

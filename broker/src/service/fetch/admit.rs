@@ -1,7 +1,9 @@
-//! Applies the tenant's read rate quota to a client's reads.
+//! Applies the tenant's read rate quota, and an end user's limit on scanned bytes, to a client's
+//! reads.
 
 use super::rotation::{Filled, Memory, Slot};
 use super::{Cursor, Reading};
+use crate::service::error::ServiceResult;
 use crate::service::topics::Topic;
 use pubsub_core::quota::Rate;
 use tokio::time::Instant;
@@ -23,9 +25,10 @@ impl Reading<'_> {
         // Check the quota only for authorized callers. Other callers must get an authorization
         // error, and learn nothing about the topic's tenant.
         let may_read = |topic: &Topic| self.cx.may_consume(topic.name.as_str(), self.group).is_ok();
-        let is_counted = self.service.has_tenants() && self.topics.iter().all(may_read);
+        let has_limit = self.service.has_tenants() || self.cx.principal.end_user().is_some();
+        let is_counted = has_limit && self.topics.iter().all(may_read);
         let admitted = if is_counted {
-            self.service.admit_read(self.cx, self.topics, until).await
+            self.admit(until).await
         } else {
             Ok(usize::MAX)
         };
@@ -51,6 +54,12 @@ impl Reading<'_> {
             self.charge(&filled);
         }
         filled
+    }
+
+    /// Waits until the caller is within its limits. Returns the size limit of the response.
+    async fn admit(&self, until: Instant) -> ServiceResult<usize> {
+        self.service.admit_scan(self.cx, until).await?;
+        self.service.admit_read(self.cx, self.topics, until).await
     }
 
     async fn watermarks(&self, cursors: Vec<Cursor>) -> Filled {

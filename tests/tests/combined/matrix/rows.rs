@@ -26,6 +26,8 @@ const SEE_PARTICIPANTS: Need = Need::Either(ANY, ANY);
 const ABORT_IN_PARTITION: Need = Need::Grants(&[MANAGE], MANAGE);
 
 const MEMBER: &str = r#"{"topic": "{topic}", "group_id": "{group}", "consumer_id": "one"}"#;
+const MEMBER_OF_LIST: &str =
+    r#"{"topics": "{topic}", "group_id": "{group}", "consumer_id": "one"}"#;
 const GRANT: &str =
     r#"{"service_accounts": ["shop/any"], "topics": ["{topic}"], "allow": ["read"]}"#;
 
@@ -117,6 +119,12 @@ fn records() -> Vec<Row> {
             .result(409),
         http("GET /topics/{topic}/stream", READ_TOPIC),
         http("GET /poll", READ_TOPIC).query("?topic={topic}&consumer_id=one&timeout_ms=0"),
+        http("GET /poll", READ_TOPIC).query("?topic={topic}&timeout_ms=0"),
+        http("GET /poll", READ_TOPIC).query("?topics={topic}&consumer_id=one&timeout_ms=0"),
+        http("GET /topics/{topic}/stream", READ_TOPIC).query("?consumer_id=one"),
+        http("GET /stream", READ_TOPIC).query("?topics={topic}"),
+        http("POST /topics/{topic}/tokens", READ_TOPIC)
+            .body(r#"{"subject": "ann", "keys": ["ann"]}"#),
         http("GET /topics/{topic}/export", READ_TOPIC),
         http("GET /export/progress", CONSUME).lists("{group}"),
         http("GET /export/delayed", READ_TOPIC)
@@ -146,6 +154,13 @@ fn groups() -> Vec<Row> {
         http("GET /topics/{topic}/stream", CONSUME).query("?group_id={group}&consumer_id=one"),
         http("POST /subscribe", CONSUME).body(MEMBER),
         http("POST /unsubscribe", CONSUME).body(MEMBER),
+        http("GET /poll", CONSUME)
+            .query("?topics={topic}&group_id={group}&consumer_id=one&timeout_ms=0"),
+        http("GET /stream", CONSUME).query("?topics={topic}&group_id={group}&consumer_id=one"),
+        http("POST /subscribe", CONSUME).body(MEMBER_OF_LIST),
+        http("POST /unsubscribe", CONSUME).body(MEMBER_OF_LIST),
+        http("POST /take", CONSUME)
+            .body(r#"{"topics": "{topic}", "group_id": "{group}", "timeout_ms": 0}"#),
         http("POST /commit", CONSUME)
             .body(r#"{"topic": "{topic}", "group_id": "{group}", "offset": 1}"#),
         http("POST /take", CONSUME)
