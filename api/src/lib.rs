@@ -10,6 +10,8 @@ pub mod backup;
 pub mod dedup;
 mod deprecated;
 #[warn(missing_docs)]
+pub mod filter;
+#[warn(missing_docs)]
 pub mod ids;
 pub mod leave;
 pub mod limits;
@@ -17,6 +19,8 @@ pub mod lookup;
 #[warn(missing_docs)]
 mod partitioner;
 pub mod record;
+#[warn(missing_docs)]
+pub mod selector;
 pub mod topic;
 pub mod trace;
 #[warn(missing_docs)]

@@ -175,9 +175,12 @@ pub const EVENTS_PER_IMAGE_MAX: usize = 2_000;
 pub const EVENTS_LIST_MAX: u32 = 1_000;
 /// Maximum number of event streams that a broker serves at once. Each holds a connection.
 pub const EVENT_STREAMS_MAX: usize = 64;
-/// Maximum number of record streams that a broker serves at once. Each stream holds a connection
-/// and about [`STREAM_PIECE_BYTES`] of memory.
+/// Maximum number of record streams that a broker of 0.3.0 serves at once.
 pub const STREAMS_MAX: usize = 256;
+/// Default of the broker's `--max-streams`. That many streams fit into the chart's memory limit.
+pub const STREAMS_DEFAULT: usize = 16_384;
+/// Maximum number of partitions in all the topics that one selector matches.
+pub const SELECTED_PARTITIONS_MAX: usize = 1_000;
 /// Maximum size of the records that a stream sends in one chunk, in bytes. A chunk can always hold
 /// one record, whatever its size.
 pub const STREAM_PIECE_BYTES: usize = 256 << 10;

@@ -11,6 +11,7 @@ use pubsub_core::access::accounts::AccountPolicy;
 use pubsub_core::access::administrators_fault;
 use pubsub_core::control::rebalance::BalanceMode;
 use pubsub_core::ids::BrokerId;
+use pubsub_core::limits::STREAMS_DEFAULT;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -174,6 +175,9 @@ pub struct Args {
     /// the scheme in each. "*" allows any origin.
     #[arg(long, env = "PUBSUB_CORS_ORIGINS", value_delimiter = ',')]
     cors_origins: Vec<String>,
+    /// Maximum number of open record streams. The default fits into 1 GiB of memory.
+    #[arg(long, env = "PUBSUB_MAX_STREAMS", value_name = "N", default_value_t = STREAMS_DEFAULT)]
+    max_streams: usize,
     /// Client authentication. With "on", a request needs a token, and a grant (an access rule) that allows the request. With
     /// "warn", the broker only logs the requests that "on" would reject. "auto" acts as "on" if the cluster was first started
     /// with "auto", and as "off" otherwise.
@@ -283,6 +287,8 @@ pub struct Config {
     pub timeout_scale: u32,
     /// The origins whose web pages may call the HTTP API from a browser (CORS).
     pub cors_origins: Vec<String>,
+    /// The maximum number of open record streams.
+    pub max_streams: usize,
     /// Authentication and authorization settings.
     pub access: AccessConfig,
 }
@@ -437,6 +443,7 @@ impl Args {
             timeout_scale: self.timeout_scale,
             access,
             cors_origins: cors_origins.collect(),
+            max_streams: self.max_streams,
         })
     }
 }

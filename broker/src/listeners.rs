@@ -69,14 +69,14 @@ impl Listeners {
         })
     }
 
-    pub(crate) fn api(&self, service: &Service, named: Vec<String>) -> http::Api {
+    pub(crate) fn api(&self, service: &Service, named: Vec<String>, max_streams: usize) -> http::Api {
         let origins = http::Origins {
             named,
             api_base: self.api_base.clone(),
             on_loopback: self.client_addr.ip().is_loopback(),
             images: Some(service.cluster_layer().images()),
         };
-        http::api(service.clone(), origins)
+        http::api(service.clone(), origins, max_streams)
     }
 
     /// Returns this process's registration for discovery.

@@ -134,6 +134,9 @@ pub(crate) struct Metrics {
     pub(crate) scrub_passes: Counter,
     pub(crate) memory_request_bytes: Gauge,
     pub(crate) memory_response_bytes: Gauge,
+    pub(crate) stream_tails: Gauge,
+    pub(crate) stream_tail_bytes: Gauge,
+    pub(crate) streams_at_tail: Gauge,
     pub(crate) stalled_connections_closed: Counter,
     pub(crate) tenant_usage: Family<QuotaLabel, Gauge>,
     pub(crate) tenant_quota: Family<QuotaLabel, Gauge>,
@@ -467,6 +470,12 @@ impl Metrics {
             help,
             &self.memory_response_bytes,
         );
+        let help = "Topics whose newest records this broker shares among streams";
+        add(to, "stream_tails", help, &self.stream_tails);
+        let help = "Memory held by those records";
+        add(to, "stream_tail_bytes", help, &self.stream_tail_bytes);
+        let help = "Streams that take their records from there, counted once per topic";
+        add(to, "streams_at_tail", help, &self.streams_at_tail);
         let help =
             "Connections closed because they did not read a response while others needed memory";
         add(

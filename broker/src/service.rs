@@ -34,8 +34,10 @@ mod rebalance;
 mod recovery;
 pub(crate) mod redrive;
 mod retention;
+mod selection;
 pub(crate) mod session;
 pub(crate) mod stream;
+pub(crate) mod tails;
 mod tenant_ids;
 mod tenants;
 pub(crate) mod topics;
@@ -71,6 +73,8 @@ pub(crate) struct ServiceState {
     turns: AtomicU32,
     /// A cache of record batches that readers have only partly consumed.
     pages: Pages,
+    tails: tails::Tails,
+    matches: selection::Matches,
     pub(crate) memory: Memory,
     quotas: quotas::Quotas,
     /// The pages of progress that running backups have not requested yet.
@@ -100,6 +104,8 @@ impl Service {
             members,
             turns: AtomicU32::new(0),
             pages: Pages::default(),
+            tails: tails::Tails::default(),
+            matches: selection::Matches::default(),
             quotas: quotas::Quotas::default(),
             progress_pages: backup::progress::KeptPages::default(),
             group_reporter,

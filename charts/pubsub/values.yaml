@@ -60,6 +60,8 @@ broker:
   metricsMaxPartitions: null
   # Origins (CORS) whose web pages are allowed to read responses and make changes. ["*"] allows any origin.
   corsOrigins: []
+  # Maximum number of open record streams on each broker. The default, 16384, fits the default memory limit.
+  maxStreams: null
   # Additional environment variables, e.g. [{name: PUBSUB_PREEMPT, value: "false"}]. Variables that the chart sets are rejected,
   # except PUBSUB_ZONE.
   extraEnv: []

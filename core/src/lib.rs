@@ -26,13 +26,15 @@ pub mod memory;
 pub mod partition;
 pub mod peer;
 pub mod pool;
+pub mod position;
 pub mod quota;
 pub mod repair;
 pub mod retention;
 pub mod rules;
+pub mod tail;
 pub mod tenancy;
 
-pub use pubsub_api::{ids, limits, record, trace, wire};
+pub use pubsub_api::{filter, ids, limits, record, selector, trace, wire};
 
 /// Milliseconds of a local monotonic clock, counted from an arbitrary start. Never wall-clock time.
 pub type Mono = u64;

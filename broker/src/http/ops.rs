@@ -11,7 +11,6 @@ use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, header};
 use pubsub_core::control::Risks;
 use pubsub_core::control::image::{Image, TopicEntry};
-use pubsub_core::limits::STREAMS_MAX;
 use pubsub_core::pool::Pool;
 use pubsub_core::wire::metrics::negotiated;
 use serde_json::{Value, json};
@@ -190,7 +189,8 @@ pub(crate) async fn metrics(State(app): State<App>, call: Call) -> ServiceResult
         let body = json!({ "broker_id": app.id, "leases": leases, "owned_topics": owned, "gossip": monitor.gossip() });
         return Ok(Json(body).into_response());
     }
-    monitor.show_pool(Pool::RecordStreams, app.record_streams.taken(), STREAMS_MAX);
+    let streams = &app.record_streams;
+    monitor.show_pool(Pool::RecordStreams, streams.taken(), streams.limit());
     let mut out = monitor.metrics_text();
     if let Some(end) = out.rfind("# EOF") {
         out.truncate(end);

@@ -37,6 +37,7 @@ fn records() -> Vec<Route> {
         route!(delayed::cancel_delayed => Publish).ignores_body(),
         route!(read::records::records => Consume).selects_partition(),
         route!(read::stream::stream => Consume).selects_partition(),
+        route!(read::stream::stream_topics => Token),
         route!(read::poll::poll => Consume),
         route!(read::key::look_up => Consume),
         // The empty key needs its own route, because `{key}` does not match an empty segment.

@@ -19,7 +19,7 @@ use crate::service::Service;
 use crate::service::memory::Memory;
 use axum::extract::FromRef;
 pub(crate) use call::{Call, Segments, Whole};
-use pubsub_core::limits::{EVENT_STREAMS_MAX, STREAMS_MAX};
+use pubsub_core::limits::EVENT_STREAMS_MAX;
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -60,12 +60,12 @@ impl FromRef<App> for Memory {
 }
 
 impl App {
-    pub(crate) fn new(service: Service) -> Self {
+    pub(crate) fn new(service: Service, max_streams: usize) -> Self {
         Self(Arc::new(AppState {
             service,
             requests: requests::Requests::new(),
             event_streams: slots::Slots::new(EVENT_STREAMS_MAX, "events"),
-            record_streams: slots::Slots::new(STREAMS_MAX, "records"),
+            record_streams: slots::Slots::new(max_streams, "records"),
         }))
     }
 }

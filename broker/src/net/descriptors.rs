@@ -159,7 +159,8 @@ struct Budget {
 
 impl Budget {
     fn new(limit: usize) -> Self {
-        let reserved = (limit / 4).clamp(RESERVED_MIN, RESERVED_MAX).min(limit / 2);
+        let share = (limit / 4).min(RESERVED_MAX / 2).max(limit / 8);
+        let reserved = share.clamp(RESERVED_MIN, RESERVED_MAX).min(limit / 2);
         let clients_max = limit - reserved;
         let clients = Arc::new(Semaphore::new(clients_max));
 
@@ -235,8 +236,8 @@ mod tests {
 
     #[test]
     fn the_reserve_grows_with_the_limit_within_bounds() {
-        let clients = [256, 1_024, 4_096, 65_536].map(|limit| Budget::new(limit).clients_max);
+        let clients = [256, 1_024, 4_096, 20_000, 65_536].map(|limit| Budget::new(limit).clients_max);
 
-        assert_eq!(clients, [128, 512, 3_072, 57_344]);
+        assert_eq!(clients, [128, 512, 3_072, 15_904, 57_344]);
     }
 }

@@ -104,6 +104,18 @@ impl ServiceError {
     pub(crate) fn code(&self) -> ProblemCode {
         self.0.code()
     }
+
+    /// Returns whether a read's error stops occurring once a partition gets a new leader, a broker
+    /// becomes reachable again, or memory is freed.
+    pub(super) fn is_transient(&self) -> bool {
+        [
+            ProblemCode::Unavailable,
+            ProblemCode::BrokerUnreachable,
+            ProblemCode::NotLeader,
+            ProblemCode::Overloaded,
+        ]
+        .contains(&self.code())
+    }
 }
 
 fn shorten(text: &mut String) {

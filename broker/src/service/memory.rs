@@ -436,10 +436,13 @@ impl Pieces {
 impl From<Vec<u8>> for Pieces {
     /// Wraps a response that is too small to need a memory reservation.
     fn from(response: Vec<u8>) -> Self {
-        Self {
-            rest: response.into(),
-            lease: None,
-        }
+        Bytes::from(response).into()
+    }
+}
+
+impl From<Bytes> for Pieces {
+    fn from(rest: Bytes) -> Self {
+        Self { rest, lease: None }
     }
 }
 

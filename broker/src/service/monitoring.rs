@@ -205,6 +205,10 @@ impl Monitor<'_> {
         self.0.show_tenants();
         self.show_pools();
         let metrics = &broker.inner.metrics;
+        let usage = self.0.tail_usage();
+        metrics.stream_tails.set(gauge(usage.tails));
+        metrics.stream_tail_bytes.set(gauge(usage.bytes));
+        metrics.streams_at_tail.set(gauge(usage.subscribers));
         metrics
             .memory_request_bytes
             .set(gauge(memory.request_bytes()));

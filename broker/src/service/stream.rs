@@ -1,46 +1,60 @@
-//! The main loop of a record stream to one client. The loop renews the group membership, commits
-//! offsets and reads records. It produces one chunk of events at a time, at the rate at which the
-//! client consumes them.
+//! The main loop of a record stream to one client. It produces one chunk of events at a time, at
+//! the rate at which the client consumes them.
+//!
+//! A stream without stored offsets takes its records from the shared tails while it is near the end
+//! of its topics. Any other stream reads from the log, renews its membership and commits offsets.
 
+mod at_tail;
+mod from_log;
+pub(crate) mod lanes;
 mod member;
 
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::coordinator::Identity;
-use crate::service::error::{ServiceError, ServiceResult, topic_not_found};
+use crate::service::error::ServiceResult;
 use crate::service::fetch::rotation::Filled;
-use crate::service::fetch::{Cursor, Reading, beyond, is_beyond, sticky};
-use crate::service::poll::{COORDINATOR_WAIT, STANDBY_PAUSE};
-
+use crate::service::fetch::{beyond, is_beyond};
+use crate::service::memory::Lease;
+use crate::service::tails::Encode;
 use crate::service::topics::Topic;
-use futures::future::join_all;
+use at_tail::AtTail;
+use from_log::LastRead;
+use lanes::{Lane, Lanes};
+use pubsub_core::filter::Filter;
 use pubsub_core::group::Reader;
-use pubsub_core::group::stream::{Commits, EventId, Rebalanced, Stream};
-use pubsub_core::ids::{Offset, TopicPartition};
-use pubsub_core::limits::{GROUP_SESSION_MS, PUBLISH_TIMEOUT_MS_DEFAULT};
+use pubsub_core::group::stream::{Commits, EventId, Rebalanced};
+use pubsub_core::ids::TopicPartition;
+use pubsub_core::limits::PUBLISH_TIMEOUT_MS_DEFAULT;
 use pubsub_core::peer::Start;
+use pubsub_core::position::Position;
 use pubsub_core::quota::Rate;
-use pubsub_core::wire::error::ProblemCode;
-use std::collections::BTreeMap;
+use pubsub_core::selector::Selector;
+use pubsub_core::tail::Entry;
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The interval between control events. A control event informs the client of its current offsets.
-const CONTROL_EVERY: Duration = Duration::from_millis(5_000);
+/// The interval between control events, in milliseconds. A control event informs the client of its
+/// current offsets. The interval is random, so that streams that were opened together drift apart.
+const CONTROL_EVERY_MS: RangeInclusive<u64> = 4_500..=5_000;
+/// The delay before the first control event, in milliseconds.
+const FIRST_CONTROL_MS: RangeInclusive<u64> = 2_500..=5_000;
 /// The interval between control events while sent records are waiting to be committed
 /// automatically. A record counts as processed only after the client's connection has accepted a
-/// later event. Sending the next control event sooner than `CONTROL_EVERY` therefore speeds up the
-/// commit.
+/// later event. Sending the next control event sooner therefore speeds up the commit.
 const CONTROL_SOON: Duration = Duration::from_millis(1_000);
-const SESSION: Duration = Duration::from_millis(GROUP_SESSION_MS);
-/// Interval at which the membership is renewed and new partitions are detected.
-const RENEW_EVERY: Duration = Duration::from_millis(GROUP_SESSION_MS / 3);
 /// The timeout for joining the consumer group when a stream is opened. It is long enough for a
 /// failed coordinator to be replaced.
 const OPEN_WAIT: Duration = Duration::from_millis(PUBLISH_TIMEOUT_MS_DEFAULT);
-/// Pause before retrying partitions that are unavailable, or whose start offset could not be
-/// resolved.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// What a stream reads, and the id of the last event that its client received.
+pub(crate) enum Source {
+    Topic(Topic, Option<EventId>),
+    Selector(Selector, Option<Position>),
+}
 
 /// The parameters of a stream.
 pub(crate) struct StreamOptions {
@@ -50,124 +64,118 @@ pub(crate) struct StreamOptions {
     pub(crate) only: Option<u32>,
     pub(crate) start: Start,
     pub(crate) commits: Commits,
-    /// The id of the last event that the client received.
-    pub(crate) resumed: Option<EventId>,
+    pub(crate) filter: Arc<Filter>,
     /// The limits for one chunk, which is a group of events that are written to the client
     /// together. The first value is the maximum number of records. The second is the approximate
     /// maximum number of bytes.
     pub(crate) limits: (u32, usize),
+    /// Encodes the records of [`Event::Shared`].
+    pub(crate) encode: Encode,
 }
 
-/// The next event to send to a stream's client.
+/// The next event to send to a stream's client. For records, the caller must update
+/// [`Follower::lanes`] with those that it sends.
 pub(crate) enum Event {
-    /// A member's partitions have changed.
-    Rebalance(Rebalanced),
+    /// There is nothing to send yet.
+    Nothing,
+    /// A member's partitions have changed in these lanes.
+    Rebalance(Vec<(usize, Rebalanced)>),
     /// A `control` event is due. That event periodically reports to the client its current offsets
     /// in each partition.
     Control,
     /// The result of a read: pages of records, each from one partition. The pages may be empty. The
-    /// caller must update [`Follower::stream`] with the records that it sends to the client.
+    /// caller must apply the filter, and may stop before the end.
     Records(Filled),
+    /// Matching records of one lane from a shared tail. The caller must send all of them.
+    Shared {
+        lane: usize,
+        entries: Vec<Arc<Entry>>,
+        /// The memory for a chunk that is too large to be sent without a reservation.
+        lease: Option<Lease>,
+    },
 }
 
 /// The state of one stream.
 pub(crate) struct Follower {
     service: Service,
-    pub(crate) topic: Topic,
-    pub(crate) wanted: StreamOptions,
-    pub(crate) stream: Stream,
     cx: Context,
-    pub(crate) high_watermarks: BTreeMap<u32, Offset>,
+    pub(crate) wanted: StreamOptions,
+    pub(crate) lanes: Lanes,
+    /// The stream's subscriptions while it takes its records from the shared tails.
+    at_tail: Option<AtTail>,
+    /// The stream does not try to subscribe to the tails before this time.
+    subscribe_at: Instant,
+    last_read: LastRead,
     renew_at: Instant,
     session_ends: Instant,
     /// When the stream last wrote a chunk of events to its client.
     pub(crate) written_at: Instant,
-    /// When the last control event was sent.
-    told_at: Instant,
+    /// When the next regular control event is due.
+    control_at: Instant,
 }
 
 impl Follower {
-    /// Opens a stream: joins the reader's group, if any, and resolves the start offsets. Returns
-    /// the stream and the partitions assigned to it.
+    /// Opens a stream: joins the reader's group, if any, and resolves the start offsets. Also
+    /// returns the lanes in which the reader has got partitions.
     ///
     /// # Errors
     /// 401 or 403 if the caller is not authorized. 422 if the start offset is far past the end of
     /// the log. 404, 409 or 503 if joining fails; see [`Self::ask`].
     pub(crate) async fn open(
         service: Service,
-        topic: Topic,
-        mut wanted: StreamOptions,
+        source: Source,
+        wanted: StreamOptions,
         cx: Context,
-    ) -> ServiceResult<(Self, Rebalanced)> {
-        cx.may_consume(topic.name.as_str(), wanted.who.reader.group())?;
-        if let (Start::Offset(offset), Commits::Never, None) =
-            (wanted.start, wanted.commits, &wanted.resumed)
-        {
-            let partition = wanted.only.unwrap_or_default();
-            let tp = TopicPartition {
-                topic: topic.id,
-                partition,
-            };
-            // Reject a start offset that is far past the end of the log. Look up the log end only
-            // if the offset would be too far for an empty log. A smaller offset is acceptable for
-            // any log.
-            if is_beyond(offset, 0) {
-                let end = service.end_of(&topic, tp).await?;
-                if is_beyond(offset, end) {
-                    return Err(beyond(&topic.name, partition, offset, end));
+    ) -> ServiceResult<(Box<Self>, Vec<(usize, Rebalanced)>)> {
+        let lanes = match source {
+            Source::Topic(topic, resumed) => {
+                cx.may_consume(topic.name.as_str(), wanted.who.reader.group())?;
+                if resumed.is_none() {
+                    check_start(&service, &topic, &wanted).await?;
                 }
+                Lanes::of_topic(topic, resumed, &wanted)
             }
-        }
-        let now = Instant::now();
-        let id = wanted.resumed.take();
-        let counted = id.as_ref().and_then(|id| id.partitions_of(topic.id));
-        let mut resumed = id
-            .map(|id| id.places_in(topic.id, topic.partitions()))
-            .unwrap_or_default();
-        resumed.retain(|partition, _| wanted.only.is_none_or(|only| only == *partition));
-        // Determine how many partitions the topic had when the client received its last event. If
-        // the reader has no group and reads all partitions, the event id lists every partition that
-        // existed then. The count is therefore the highest listed partition plus one.
-        let alone = !matches!(wanted.who.reader, Reader::Group(_)) && wanted.only.is_none();
-        let known = resumed
-            .last_key_value()
-            .filter(|_| alone)
-            .map(|(highest, _)| highest.saturating_add(1));
-        let partitions = counted.or(known).unwrap_or(topic.partitions());
-        let stream = Stream::new(topic.id, partitions, wanted.commits, resumed);
-        let mut follower = Self {
-            service,
-            topic,
-            wanted,
-            stream,
-            cx,
-            high_watermarks: BTreeMap::new(),
+            Source::Selector(selector, resumed) => {
+                select_first(&service, &cx, selector, resumed, &wanted).await?
+            }
+        };
 
+        let now = Instant::now();
+        let mut follower = Box::new(Self {
+            service,
+            cx,
+            wanted,
+            lanes,
+            at_tail: None,
+            subscribe_at: now,
+            last_read: LastRead::None,
             renew_at: now,
             session_ends: now + OPEN_WAIT,
             written_at: now,
-            told_at: now,
-        };
+            control_at: after(FIRST_CONTROL_MS),
+        });
         if follower.service.is_excluded() {
             follower.require_contact()?;
         }
 
-        let change = follower.join().await?;
+        let changes = follower.join().await?;
         follower.begin().await;
-        Ok((follower, change))
+        Ok((follower, changes))
     }
 
     pub(crate) fn is_member(&self) -> bool {
         matches!(self.wanted.who.reader, Reader::Group(_))
     }
 
-    /// Counts the bytes of delivered records against the reader's quota.
-    pub(crate) fn charge(&self, bytes: usize) {
-        self.service
-            .charge(&self.cx, self.topic.name.as_str(), Rate::Read, bytes);
+    /// Counts the bytes of a lane's delivered or scanned records against the reader's quota.
+    pub(crate) fn charge(&self, lane: usize, bytes: usize) {
+        let topic = self.lanes[lane].topic.name.as_str();
+        self.service.charge(&self.cx, topic, Rate::Read, bytes);
     }
 
-    /// Returns the next event, or `None` when the broker stops.
+    /// Returns the next event, or `None` when the broker stops. Call [`Self::idle`] before each call.
+    ///
+    /// The rarer steps are boxed, so that an idle stream does not hold the memory for them.
     ///
     /// # Errors
     /// Any error ends the stream.
@@ -175,221 +183,144 @@ impl Follower {
         if self.service.is_stopping() {
             return Ok(None);
         }
-        self.cx
-            .may_consume(self.topic.name.as_str(), self.wanted.who.reader.group())?;
-        if Instant::now() >= self.renew_at || self.stream.is_giving_up() {
-            let kept = self.commit().await?;
-            self.note(kept);
-            let change = self.join().await?;
-            self.begin().await;
-            if self.is_member() && change != Rebalanced::default() {
-                return Ok(Some(Event::Rebalance(change)));
-            }
+        if self.must_select_again() {
+            Box::pin(self.select_again()).await?;
         }
-        self.begin().await;
-        if Instant::now() >= self.tell_at() {
-            self.require_contact()?;
-            self.told_at = Instant::now();
-            return Ok(Some(Event::Control));
+        self.authorize()?;
+
+        if self.at_tail.is_none() {
+            return Box::pin(self.next_from_log()).await.map(Some);
         }
-        // Read the next records while the previous ones are being committed.
-        let (pages, kept) = tokio::join!(self.read(), self.commit());
-        self.note(kept?);
-        let filled = pages?;
-        if filled.pages.is_empty() {
-            self.require_contact()?;
+        if self.is_control_due() {
+            return self.control().map(Some);
         }
-        if let Some((_, page)) = filled.pages.first()
-            && filled
-                .pages
-                .iter()
-                .all(|(_, page)| is_beyond(page.from, page.log_end))
-        {
-            return Err(beyond(
-                &self.topic.name,
-                page.partition,
-                page.from,
-                page.log_end,
-            ));
+        self.next_from_tails().await.map(Some)
+    }
+
+    fn authorize(&self) -> ServiceResult<()> {
+        let group = self.wanted.who.reader.group();
+        if self.lanes.is_empty() {
+            return may_read_selected(&self.cx, &self.wanted.who.reader);
         }
-        self.high_watermarks.extend(
-            filled
-                .pages
-                .iter()
-                .map(|(_, page)| (page.partition, page.readable_end)),
-        );
-        Ok(Some(Event::Records(filled)))
+
+        let mut lanes = self.lanes.iter();
+        lanes.try_for_each(|lane| self.cx.may_consume(lane.topic.name.as_str(), group))
+    }
+
+    fn must_select_again(&self) -> bool {
+        self.lanes.selected().is_some_and(|selected| {
+            let image = self.service.broker.image();
+            image.is_some_and(|image| Some(image.at.version) != selected.version)
+                || self.authorize().is_err()
+        })
+    }
+
+    /// Adds the topics that have started to match the stream's selector, and drops those that no
+    /// longer do.
+    async fn select_again(&mut self) -> ServiceResult<()> {
+        let Some(selected) = self.lanes.selected() else {
+            return Ok(());
+        };
+        let selector = &selected.selector;
+        let selection = self.service.select_topics(&self.cx, selector).await?;
+
+        if !self.lanes.have_layout_of(&selection.topics) {
+            self.leave_tails();
+            self.renew_at = Instant::now();
+        }
+        self.lanes.select(selection, self.wanted.commits)
+    }
+
+    fn next_control_at(&self) -> Instant {
+        let is_waiting = |lane: &Lane| lane.stream.is_waiting_to_finish();
+        if self.wanted.commits == Commits::Auto && self.lanes.iter().any(is_waiting) {
+            self.control_at.min(self.written_at + CONTROL_SOON)
+        } else {
+            self.control_at
+        }
+    }
+
+    fn is_control_due(&self) -> bool {
+        Instant::now() >= self.next_control_at()
+    }
+
+    fn control(&mut self) -> ServiceResult<Event> {
+        self.require_contact()?;
+        self.note_progress_at_tails();
+        self.control_at = after(CONTROL_EVERY_MS);
+
+        // A new grant can take effect later than the metadata that holds it.
+        self.lanes.outdate_selection();
+        Ok(Event::Control)
     }
 
     /// Fails if this broker is cut off from the cluster, so that the stream ends. Otherwise the
     /// stream would stay open without delivering new records, and would wrongly report that the
     /// client has no lag.
     fn require_contact(&self) -> ServiceResult<()> {
-        let placed = self
-            .stream
-            .cursors()
-            .into_iter()
-            .map(|(partition, ..)| partition);
-        let mut partitions: Vec<u32> = placed.chain(self.stream.unplaced()).collect();
-        if partitions.is_empty() {
-            partitions = self
-                .wanted
-                .only
-                .map_or_else(|| (0..self.topic.partitions()).collect(), |only| vec![only]);
-        }
-
-        let topic = self.topic.id;
-        self.service.require_contact(
-            &self.cx,
-            partitions
-                .into_iter()
-                .map(|partition| TopicPartition { topic, partition }),
-        )
-    }
-
-    fn tell_at(&self) -> Instant {
-        let regular = self.told_at + CONTROL_EVERY;
-        if self.stream.is_waiting_to_finish() {
-            regular.min(self.written_at + CONTROL_SOON)
-        } else {
-            regular
-        }
-    }
-
-    fn note(&mut self, kept: Vec<(u32, i64)>) {
-        kept.into_iter()
-            .for_each(|(partition, offset)| self.stream.committed(partition, offset));
-    }
-
-    /// Joins the stream's consumer group, or renews its membership in that group. Reloads the
-    /// topic's metadata first.
-    async fn join(&mut self) -> ServiceResult<Rebalanced> {
-        let asked = Instant::now();
-        let image = self.service.image().await?;
-        self.topic = Topic::of(&image, self.topic.id)
-            .ok_or_else(|| topic_not_found(self.topic.name.as_str()))?;
-        let held = self.stream.held();
-        // Send the request even if the session seems to have expired. Only the coordinator knows
-        // whether the membership ended.
-        let until = self.session_ends.max(asked + COORDINATOR_WAIT);
-        let (member_epoch, mut standings) = self.ask(held, until).await?;
-        standings.retain(|standing| {
-            self.wanted
-                .only
-                .is_none_or(|only| only == standing.partition)
-        });
-        self.renew_at = asked
-            + if standings.is_empty() {
-                STANDBY_PAUSE
-            } else {
-                RENEW_EVERY
-            };
-        self.session_ends = asked + SESSION;
-        Ok(self.stream.joined(member_epoch, &standings))
-    }
-
-    /// Resolves the start offsets of partitions that have no committed offset. Lookups that fail
-    /// are retried later.
-    async fn begin(&mut self) {
-        let service = &self.service;
-        let topic = &self.topic;
-        let stream = &self.stream;
-        let found = join_all(stream.unplaced().into_iter().map(async |partition| {
-            let start = if stream.is_newer(partition) {
-                Start::Earliest
-            } else {
-                self.wanted.start
-            };
-            let found = match start {
-                Start::Earliest => Ok(0),
-                // Clamp to the log end. An offset committed past the end would make the reader miss
-                // future records.
-                Start::Offset(offset) if self.wanted.commits != Commits::Never => service
-                    .end_of(
-                        topic,
-                        TopicPartition {
-                            topic: topic.id,
-                            partition,
-                        },
-                    )
-                    .await
-                    .map(|end| end.min(offset)),
-                Start::Latest | Start::Offset(_) | Start::Timestamp(_) => {
-                    service.find_offset(topic, partition, start).await
-                }
-            };
-            (partition, found, start != Start::Earliest)
-        }));
-        for (partition, found, keep) in found.await {
-            match found {
-                Ok(from) => self.stream.begin(partition, from, keep),
-                Err(error) => {
-                    tracing::debug!(%error, "could not look up the offset at which a client's \
-                    record stream starts")
-                }
-            }
-        }
-    }
-
-    /// Reads the available records, or waits for some until the next renewal, control event or
-    /// retry is due.
-    async fn read(&self) -> ServiceResult<Filled> {
-        let mut until = self.renew_at.min(self.tell_at());
-        if !self.stream.unplaced().is_empty() {
-            until = until.min(Instant::now() + RETRY_PAUSE);
-        }
-        let cursor = |(partition, from, committed)| Cursor {
-            committed,
-            ..Cursor::new(
-                TopicPartition {
-                    topic: self.topic.id,
-                    partition,
-                },
-                from,
-            )
-        };
-        let cursors: Vec<Cursor> = self.stream.cursors().into_iter().map(cursor).collect();
-        if cursors.is_empty() {
-            self.pause(until).await;
-            return Ok(Filled::default());
-        }
-        let reading = Reading {
-            group: self.wanted.who.reader.group(),
-            sticky: sticky(&self.wanted.who.reader, self.wanted.who.consumer.as_ref()),
-            records_max: self.wanted.limits.0,
-            bytes_max: self.wanted.limits.1,
-            ..Reading::of(&self.service, &self.topic, &self.cx)
-        };
-        match reading.pages(cursors, until).await {
-            Err(error) if error.code() == ProblemCode::RateLimited => {
-                self.pause(until).await;
-                Ok(Filled::default())
-            }
-            Err(error) if passes(&error) => {
-                self.pause(until.min(Instant::now() + RETRY_PAUSE)).await;
-                Ok(Filled::default())
-            }
-            read => read,
-        }
-    }
-
-    async fn pause(&self, until: Instant) {
-        tokio::select! {
-            () = tokio::time::sleep_until(until) => {}
-            () = self.service.stopping() => {}
-        }
+        let only = self.wanted.only;
+        let partitions = self.lanes.iter().flat_map(|lane| lane.partitions(only));
+        self.service.require_contact(&self.cx, partitions)
     }
 }
 
-/// Returns whether an error is transient, so that the stream can continue. A transient error stops
-/// occurring once a partition gets a new leader, a broker becomes reachable again, or memory is
-/// freed.
-fn passes(error: &ServiceError) -> bool {
-    [
-        ProblemCode::Unavailable,
-        ProblemCode::BrokerUnreachable,
-        ProblemCode::NotLeader,
-        ProblemCode::Overloaded,
-    ]
-    .contains(&error.code())
+fn after(milliseconds: RangeInclusive<u64>) -> Instant {
+    Instant::now() + Duration::from_millis(rand::random_range(milliseconds))
+}
+
+/// Requires the permissions that a reader of a selector needs even if no topic matches.
+fn may_read_selected(cx: &Context, reader: &Reader) -> ServiceResult<()> {
+    match reader.group() {
+        Some(group) => cx.may_use_group(group.as_str()),
+        None => cx.is_authenticated(),
+    }
+}
+
+/// Rejects a start offset that is far past the end of the log.
+async fn check_start(
+    service: &Service,
+    topic: &Topic,
+    wanted: &StreamOptions,
+) -> ServiceResult<()> {
+    // An offset that is acceptable for an empty log is acceptable for any log.
+    if let (Start::Offset(offset), Commits::Never) = (wanted.start, wanted.commits)
+        && is_beyond(offset, 0)
+    {
+        let partition = wanted.only.unwrap_or_default();
+        let at = TopicPartition {
+            topic: topic.id,
+            partition,
+        };
+
+        let end = service.end_of(topic, at).await?;
+        if is_beyond(offset, end) {
+            return Err(beyond(&topic.name, partition, offset, end));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the lanes with which a stream of a selector starts.
+async fn select_first(
+    service: &Service,
+    cx: &Context,
+    selector: Selector,
+    resumed: Option<Position>,
+    wanted: &StreamOptions,
+) -> ServiceResult<Lanes> {
+    let reader = &wanted.who.reader;
+    may_read_selected(cx, reader)?;
+    let selection = service.select_topics(cx, &selector).await?;
+    let topics = &selection.topics;
+
+    let first_topics = match reader {
+        _ if wanted.start == Start::Earliest => BTreeSet::new(),
+        Reader::Anonymous if resumed.is_some() => BTreeSet::new(),
+        Reader::Anonymous => topics.iter().map(|topic| topic.id).collect(),
+        _ => service.first_matches(cx, reader, &selector, topics).await?,
+    };
+
+    let mut lanes = Lanes::of_selector(selector, resumed.unwrap_or_default(), first_topics);
+    lanes.select(selection, wanted.commits)?;
+    Ok(lanes)
 }

@@ -16,6 +16,7 @@ broker:
   vacuum: true
   groupExpiry: 30d
   metricsMaxPartitions: 0
+  maxStreams: 50000
   corsOrigins: ["https://a.example", "https://b.example"]
   extraEnv:
     - {name: PUBSUB_PREEMPT, value: "false"}

@@ -24,6 +24,7 @@ broker:
   groupExpiry: null
   metricsMaxPartitions: null
   corsOrigins: []
+  maxStreams: null
   extraEnv: []
   resources:
     requests: {cpu: 100m, memory: 256Mi}

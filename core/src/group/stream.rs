@@ -392,24 +392,44 @@ impl Stream {
         }
     }
 
+    /// Returns the offset of the next record that the client needs in a partition, if it is known.
+    pub fn next_offset(&self, partition: u32) -> Option<Offset> {
+        match self.places.get(&partition) {
+            Some(place) => place.next.filter(|_| place.leaving.is_none()),
+            None => self.resumed.get(&partition).copied().map(behind),
+        }
+    }
+
     /// Writes the id of the next event, which holds the client's last offset in every partition.
     /// See [`EventId::parse`]. Writes nothing if there are no partitions.
     pub fn write_id(&self, out: &mut String) {
-        let mut all = self.resumed.clone();
         let read = self
             .places
             .iter()
-            .filter(|(_, place)| place.leaving.is_none());
-        all.extend(read.filter_map(|(partition, place)| Some((*partition, before(place.next?)))));
-        if all.is_empty() {
-            return;
+            .filter(|(_, place)| place.leaving.is_none())
+            .filter_map(|(partition, place)| Some((*partition, before(place.next?))));
+
+        // This runs for every delivery, so the usual case allocates nothing.
+        if self.resumed.is_empty() {
+            self.write_offsets(out, read);
+        } else {
+            let mut all = self.resumed.clone();
+            all.extend(read);
+            self.write_offsets(out, all.into_iter());
         }
-        for (index, (partition, offset)) in all.into_iter().enumerate() {
-            let comma = if index == 0 { "" } else { "," };
-            write!(out, "{comma}{partition}:{offset}").expect("text can be written to memory");
+    }
+
+    fn write_offsets(&self, out: &mut String, offsets: impl Iterator<Item = (u32, i64)>) {
+        let mut separator = "";
+        for (partition, offset) in offsets {
+            write!(out, "{separator}{partition}:{offset}").expect("text can be written to memory");
+            separator = ",";
         }
-        write!(out, "@{:x}.{}", mark_of(self.topic), self.partitions)
-            .expect("text can be written to memory");
+
+        if !separator.is_empty() {
+            write!(out, "@{:x}.{}", mark_of(self.topic), self.partitions)
+                .expect("text can be written to memory");
+        }
     }
 }
 

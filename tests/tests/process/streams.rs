@@ -2,7 +2,6 @@
 //! broker.
 
 use anyhow::{bail, ensure};
-use pubsub_core::limits::STREAMS_MAX;
 use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::shared::{Shared, alone};
 use pubsub_tests::cluster::topic::{Topic, unique};
@@ -21,8 +20,11 @@ static BROKEN: Shared = Shared::new(Settings::default);
 static ONE: Shared = Shared::new(|| Settings {
     brokers: 1,
     voters: vec![1],
+    environment: vec![("PUBSUB_MAX_STREAMS".to_owned(), STREAMS_MAX.to_string())],
     ..Settings::default()
 });
+
+const STREAMS_MAX: usize = 20;
 
 /// The timeout for an event in a healthy cluster.
 const SOON: Duration = Duration::from_secs(10);
@@ -553,10 +555,8 @@ async fn streams_have_a_bound_and_end_in_order_when_their_broker_stops() {
         while let Some(event) = stream.next(SOON).await.unwrap() {
             assert_eq!(event.kind, "control", "{event:?}");
         }
-        assert_eq!(
-            (stream.last_id.split('@').next(), stream.retry_ms),
-            (Some("0:0"), Some(500))
-        );
+        assert_eq!(stream.last_id.split('@').next(), Some("0:0"));
+        assert!(matches!(stream.retry_ms, Some(500..=505)), "{stream:?}");
     }
     cluster.start_broker(1);
     cluster.wait_broker_ready(1).await;

@@ -117,7 +117,7 @@ async fn stream(app: App, cx: Context, from: Option<GoOn>) -> ServiceResult<Resp
         place,
     };
     let pieces = futures::stream::unfold(follower, async |mut follower| {
-        if follower.over || !follower.place.keep() {
+        if follower.over || !follower.place.keep(1) {
             return None;
         }
         let piece = follower.next().await;

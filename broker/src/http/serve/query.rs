@@ -3,8 +3,10 @@
 
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::offsets::parse_start;
+use pubsub_core::filter::{self, Filter, parse_condition};
 use pubsub_core::limits::{POLL_BYTES_MAX, POLL_RECORDS_MAX};
 use pubsub_core::peer::Start;
+use pubsub_core::selector::Selector;
 use pubsub_core::wire::error::FieldError;
 use std::borrow::Cow;
 use std::str::FromStr;
@@ -163,6 +165,44 @@ impl<'a> Query<'a> {
             self.fault("value_error", name, msg);
             Start::Earliest
         })
+    }
+
+    /// Reads the parameters `key`, `key_prefix` and `filter`, each of which can be repeated.
+    pub(crate) fn filter(&mut self) -> Filter {
+        let mut filter = Filter::default();
+        let mut mistakes = Vec::new();
+        for (name, text) in self.given() {
+            match name {
+                "key" => filter.keys.extend([text.to_owned()]),
+                "key_prefix" => filter.key_prefixes.extend([text.to_owned()]),
+                "filter" => match parse_condition(text) {
+                    Ok(condition) => filter.conditions.push(condition),
+                    Err(msg) => mistakes.push(msg),
+                },
+                _ => {}
+            }
+        }
+
+        if !filter.is_within_limits() {
+            mistakes.push(format!(
+                "a filter can have up to {} keys, key prefixes and conditions, of {} bytes in total",
+                filter::TERMS_MAX,
+                filter::BYTES_MAX
+            ));
+        }
+        for msg in mistakes {
+            self.fault("value_error", "filter", msg);
+        }
+        filter
+    }
+
+    /// Parses the parameter `name` as a selector. Returns `None` if the parameter is missing or
+    /// invalid, and records a validation error if it is invalid.
+    pub(crate) fn selector(&mut self, name: &str) -> Option<Selector> {
+        let parsed = self.text(name)?.parse::<Selector>();
+        parsed
+            .map_err(|error| self.fault("value_error", name, error.to_string()))
+            .ok()
     }
 
     /// Finishes validation.

@@ -1,20 +1,93 @@
 //! A stream's requests to the coordinator. A stream joins, renews and commits in the same way as a
-//! polling consumer.
+//! polling consumer, once for each of its topics.
 
 use super::Follower;
-use crate::service::error::ServiceResult;
-use crate::service::poll::COORDINATOR_WAIT;
+use super::lanes::Lane;
+use crate::service::error::{ServiceResult, topic_not_found};
+use crate::service::poll::{COORDINATOR_WAIT, STANDBY_PAUSE};
+use crate::service::topics::Topic;
 use futures::future::join_all;
-use pubsub_core::group::stream::{Commits, Readable};
+use pubsub_core::group::stream::{Commits, Readable, Rebalanced};
 use pubsub_core::group::{CommitOffset, Held, Reader};
+use pubsub_core::limits::GROUP_SESSION_MS;
 use pubsub_core::wire::error::ProblemCode;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// Pause before retrying a join whose outcome is unknown.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
+const SESSION: Duration = Duration::from_millis(GROUP_SESSION_MS);
+/// Interval at which the membership is renewed and new partitions are detected.
+const RENEW_EVERY: Duration = Duration::from_millis(GROUP_SESSION_MS / 3);
+/// The maximum number of joins that one stream sends at once.
+const JOINS_AT_ONCE: usize = 64;
+
+/// An offset to commit: its lane, its partition and the offset.
+type Commit = (usize, u32, i64);
 
 impl Follower {
+    /// Joins the stream's consumer group, or renews its membership in that group. Reloads the
+    /// topics' metadata first. Returns the lanes whose partitions have changed.
+    pub(super) async fn join(&mut self) -> ServiceResult<Vec<(usize, Rebalanced)>> {
+        let asked = Instant::now();
+        let requests = self.reload_topics().await?;
+
+        // Send the request even if the session seems to have expired. Only the coordinator knows
+        // whether the membership ended.
+        let until = self.session_ends.max(asked + COORDINATOR_WAIT);
+        let mut responses = Vec::with_capacity(requests.len());
+        for requests in requests.chunks(JOINS_AT_ONCE) {
+            let ask = |(lane, held): &(usize, Option<Held>)| self.ask(*lane, held.clone(), until);
+            responses.extend(join_all(requests.iter().map(ask)).await);
+        }
+
+        let mut changes = Vec::new();
+        let mut is_standby = self.lanes.len() == 1;
+        for ((lane, _), response) in requests.into_iter().zip(responses) {
+            let (member_epoch, mut standings) = match response {
+                Err(error) if self.has_lost_topic(&error) => continue,
+                response => response?,
+            };
+            standings.retain(|it| self.wanted.only.is_none_or(|only| only == it.partition));
+            is_standby &= standings.is_empty();
+
+            let change = self.lanes[lane].stream.joined(member_epoch, &standings);
+            if change != Rebalanced::default() {
+                changes.push((lane, change));
+            }
+        }
+
+        let interval = if is_standby {
+            STANDBY_PAUSE
+        } else {
+            RENEW_EVERY
+        };
+        self.renew_at = asked + interval;
+        self.session_ends = asked + SESSION;
+        Ok(changes)
+    }
+
+    /// Updates each lane's metadata. Returns the lanes whose topics still exist, each with what it
+    /// holds.
+    ///
+    /// # Errors
+    /// 404 if the stream has no selector and its topic was deleted.
+    async fn reload_topics(&mut self) -> ServiceResult<Vec<(usize, Option<Held>)>> {
+        let image = self.service.image().await?;
+        let has_selector = self.lanes.has_selector();
+
+        let mut existing = Vec::with_capacity(self.lanes.len());
+        for (index, lane) in self.lanes.iter_mut().enumerate() {
+            match Topic::of(&image, lane.topic.id) {
+                Some(topic) => lane.topic = topic,
+                None if has_selector => continue,
+                None => return Err(topic_not_found(lane.topic.name.as_str())),
+            }
+            existing.push((index, lane.stream.held()));
+        }
+        Ok(existing)
+    }
+
     /// Joins or renews a membership, or only looks up the committed offsets if the reader has no
     /// group. Returns the member epoch and the partitions that may be read. Retries until `until`.
     ///
@@ -22,10 +95,11 @@ impl Follower {
     /// 409 if the membership ended; 503 if no coordinator responded in time.
     pub(super) async fn ask(
         &self,
+        lane: usize,
         held: Option<Held>,
         until: Instant,
     ) -> ServiceResult<(u64, Vec<Readable>)> {
-        let partitions = self.topic.partitions();
+        let topic = &self.lanes[lane].topic;
         if self.wanted.who.reader == Reader::Anonymous {
             let nothing = |partition| Readable {
                 partition,
@@ -33,12 +107,10 @@ impl Follower {
                 by_other: false,
                 is_set: false,
             };
-            return Ok((0, (0..partitions).map(nothing).collect()));
+            return Ok((0, (0..topic.partitions()).map(nothing).collect()));
         }
-        let join = self
-            .wanted
-            .who
-            .join(&self.topic, true, held.is_none(), held);
+
+        let join = self.wanted.who.join(topic, true, held.is_none(), held);
         let joined = loop {
             match self
                 .cx
@@ -72,47 +144,55 @@ impl Follower {
     ///
     /// # Errors
     /// 409 if the membership ended.
-    pub(super) async fn commit(&self) -> ServiceResult<Vec<(u32, i64)>> {
+    pub(super) async fn commit(&self) -> ServiceResult<Vec<Commit>> {
+        let due = self.lanes.iter().enumerate().flat_map(|(index, lane)| {
+            let due = lane.stream.due().into_iter();
+            due.map(move |(partition, offset)| (index, partition, offset))
+        });
+        let due: Vec<Commit> = due.collect();
+
         let until = Instant::now() + COORDINATOR_WAIT;
-        let member_epoch = match self.wanted.who.reader {
-            Reader::Group(_) => self.stream.member_epoch(),
-            Reader::Consumer(_) | Reader::Anonymous => None,
-        };
-        let commit = async |(partition, offset)| {
-            let request = CommitOffset {
-                reader: self.wanted.who.reader.clone(),
-                consumer: self.wanted.who.consumer.clone(),
-                topic: self.topic.id,
-                partition,
-                offset,
-                member_epoch,
-                // With manual commits, the stream itself commits only the start offset. That commit
-                // must not overwrite a later offset that the client has committed. Marking it as a
-                // retry (`again`) makes the coordinator keep the later offset.
-                again: self.wanted.commits == Commits::Manual,
-                instance: self.wanted.who.instance.clone(),
-                annotation: None,
-                transaction: None,
-            };
-            let outcome = match self.cx.own_commit(request) {
-                Ok(request) => self.service.group(request, until).await,
-                Err(error) => Err(error),
-            };
-            (partition, offset, outcome)
-        };
-        let mut kept = vec![];
-        for (partition, offset, outcome) in
-            join_all(self.stream.due().into_iter().map(commit)).await
-        {
+        let send = |commit: Commit| self.send_commit(commit, until);
+        let outcomes = join_all(due.iter().copied().map(send)).await;
+
+        let mut stored = vec![];
+        for (commit, outcome) in due.into_iter().zip(outcomes) {
             match outcome {
-                Ok(_) => kept.push((partition, offset)),
+                Ok(()) => stored.push(commit),
                 Err(error) if error.code() == ProblemCode::MemberFenced => return Err(error),
-                Err(error) => {
-                    tracing::debug!(%error, "could not commit the consumer offset of a client that \
-                    is streaming records")
-                }
+                Err(error) => tracing::debug!(%error, "could not commit a stream's offset"),
             }
         }
-        Ok(kept)
+        Ok(stored)
+    }
+
+    async fn send_commit(&self, commit: Commit, until: Instant) -> ServiceResult<()> {
+        let (lane, partition, offset) = commit;
+        let Lane { topic, stream, .. } = &self.lanes[lane];
+
+        let request = CommitOffset {
+            reader: self.wanted.who.reader.clone(),
+            consumer: self.wanted.who.consumer.clone(),
+            topic: topic.id,
+            partition,
+            offset,
+            member_epoch: stream.member_epoch().filter(|_| self.is_member()),
+            // With manual commits, the stream itself commits only the start offset. That commit
+            // must not overwrite a later offset that the client has committed. Marking it as a
+            // retry (`again`) makes the coordinator keep the later offset.
+            again: self.wanted.commits == Commits::Manual,
+            instance: self.wanted.who.instance.clone(),
+            annotation: None,
+            transaction: None,
+        };
+        let request = self.cx.own_commit(request)?;
+        self.service.group(request, until).await?;
+        Ok(())
+    }
+
+    pub(super) fn note_commits(&mut self, stored: Vec<Commit>) {
+        for (lane, partition, offset) in stored {
+            self.lanes[lane].stream.committed(partition, offset);
+        }
     }
 }

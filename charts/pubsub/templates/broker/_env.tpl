@@ -43,6 +43,9 @@
 {{- if .Values.broker.vacuum }}
 - {name: PUBSUB_VACUUM, value: "true"}
 {{- end }}
+{{- with .Values.broker.maxStreams }}
+- {name: PUBSUB_MAX_STREAMS, value: {{ int64 . | quote }}}
+{{- end }}
 {{- with .Values.broker.corsOrigins }}
 - {name: PUBSUB_CORS_ORIGINS, value: {{ join "," . | quote }}}
 {{- end }}

@@ -93,13 +93,13 @@ async fn a_tenant_that_exhausts_a_large_pool_does_not_disturb_another() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tenant_without_a_share_can_open_every_stream() {
+async fn a_tenant_without_a_quota_can_open_four_fifths_of_the_streams() {
     let _alone = alone().await;
     let cluster = start_cluster().await;
     let team = Team::create(&cluster, 1, json!({})).await;
 
     let mut streams = Vec::new();
-    for _ in 0..STREAMS_MAX {
+    for _ in 0..(STREAMS_MAX * 4).div_ceil(5) {
         streams.push(open_stream(&team).await);
     }
 

@@ -1,167 +1,238 @@
 //! Formats server-sent events.
 
-use crate::http::read::json::{Layout, write_record};
+use crate::http::read::json::{Layout, write_record, write_value};
 use crate::service::error::ServiceError;
 use crate::service::fetch::Cursor;
 use crate::service::page::Page;
-use pubsub_core::group::stream::{Rebalanced, Stream};
+use crate::service::stream::lanes::{Lane, Lanes};
+use pubsub_core::filter::Filter;
+use pubsub_core::group::stream::Rebalanced;
 use pubsub_core::ids::Offset;
+use pubsub_core::record::FRAME_BYTES;
+use pubsub_core::tail::Entry;
 use pubsub_core::wire::client::{Position, StreamPartition, StreamRebalance, StreamStanding};
 use pubsub_core::wire::error::ProblemCode;
 use serde::Serialize;
 use std::collections::BTreeMap;
-use std::io::Write;
+use std::sync::Arc;
 
-/// How long a client waits before it reconnects, in milliseconds.
-const RETRY_MS: u32 = 500;
+/// The minimum time that a client waits before it reconnects, in milliseconds.
+const RETRY_MS: usize = 500;
+/// The maximum random addition to that time, in milliseconds.
+const JITTER_MS_MAX: usize = 5_000;
 /// The reconnect delay for a client that was displaced by another client with the same consumer
 /// name, in milliseconds. It is longer than usual, because the two clients would otherwise keep
 /// displacing each other in quick succession.
-const RETRY_FENCED_MS: u32 = 5_000;
+const RETRY_FENCED_MS: usize = 5_000;
 
-/// Encodes a server-sent event of type `kind`, with `data` as JSON. The event includes the stream's
-/// current event id, if there is one.
-fn event(kind: &str, stream: &Stream, data: &impl Serialize) -> Vec<u8> {
-    let data = serde_json::to_string(data).expect("plain data");
-    format!("event: {kind}\n{}data: {data}\n\n", id_line(stream)).into_bytes()
+/// Chooses a stream's reconnect delay, in milliseconds. The more streams a broker has, the longer
+/// the time over which they return after it has failed.
+pub(super) fn retry_ms(open_streams: usize) -> usize {
+    RETRY_MS + rand::random_range(0..=JITTER_MS_MAX.min(open_streams / 4))
 }
 
-fn id_line(stream: &Stream) -> String {
-    let mut id = String::new();
-    stream.write_id(&mut id);
-    // Omit the `id` line if the id is empty, because an empty id would reset the client's last
-    // event id.
-    if id.is_empty() {
-        id
-    } else {
-        format!("id: {id}\n")
+/// Writes the `id` line with the stream's current position.
+fn write_id(out: &mut Vec<u8>, lanes: &Lanes) {
+    let mut id = String::with_capacity(64);
+    lanes.write_id(&mut id);
+
+    // An empty id resets the client's last event id. That is right only for a stream of a selector,
+    // whose position has then outgrown the id.
+    if !id.is_empty() || lanes.has_selector() {
+        out.extend_from_slice(b"id: ");
+        out.extend_from_slice(id.as_bytes());
+        out.push(b'\n');
     }
+}
+
+/// Encodes one event of type `kind` for each item of `data`. The first has the stream's id. If there
+/// is no item, a message with only the id keeps the connection alive.
+fn events(kind: &str, lanes: &Lanes, data: impl Iterator<Item = impl Serialize>) -> Vec<u8> {
+    let mut out = Vec::with_capacity(256);
+    for (index, data) in data.enumerate() {
+        out.extend_from_slice(format!("event: {kind}\n").as_bytes());
+        if index == 0 {
+            write_id(&mut out, lanes);
+        }
+        out.extend_from_slice(b"data: ");
+        write_value(&mut out, data);
+        out.extend_from_slice(b"\n\n");
+    }
+
+    if out.is_empty() {
+        write_id(&mut out, lanes);
+        out.push(b'\n');
+    }
+    out
 }
 
 /// Returns a server-sent message without data, which only sets the client's last event id and
 /// reconnect delay. If the connection breaks before the first record, the client can resume from
 /// this id without missing any records.
-pub(super) fn place_mark(stream: &Stream) -> Vec<u8> {
-    format!("retry: {RETRY_MS}\n{}\n", id_line(stream)).into_bytes()
+pub(super) fn place_mark(lanes: &Lanes, retry_ms: usize) -> Vec<u8> {
+    let mut out = format!("retry: {retry_ms}\n").into_bytes();
+    write_id(&mut out, lanes);
+    out.push(b'\n');
+    out
 }
 
-/// Asks the client to reconnect promptly, because this broker is stopping.
-pub(super) fn come_back() -> Vec<u8> {
-    format!("retry: {RETRY_MS}\n\n").into_bytes()
+/// Asks the client to reconnect, because this broker is stopping.
+pub(super) fn come_back(retry_ms: usize) -> Vec<u8> {
+    format!("retry: {retry_ms}\n\n").into_bytes()
 }
 
 /// Writes an `error` event with the reason why the stream ends, and the reconnect delay.
-pub(super) fn failed(error: &ServiceError) -> Vec<u8> {
+pub(super) fn failed(error: &ServiceError, retry_ms: usize) -> Vec<u8> {
     let problem = serde_json::to_string(&error.0).expect("a problem has only string keys");
     let retry = if error.code() == ProblemCode::MemberFenced {
         RETRY_FENCED_MS
     } else {
-        RETRY_MS
+        retry_ms
     };
     format!("retry: {retry}\nevent: error\ndata: {problem}\n\n").into_bytes()
 }
 
-/// Writes a `rebalance` event with the partitions that a member reads.
-pub(super) fn rebalance(topic: &str, stream: &Stream, change: Rebalanced) -> Vec<u8> {
-    let partitions = stream.cursors().into_iter();
-    let data = StreamRebalance {
-        topic: topic.to_owned(),
-        member_epoch: stream.member_epoch().unwrap_or_default(),
-        partitions: partitions
-            .map(|(partition, next_offset, committed)| StreamPartition {
-                partition,
-                next_offset,
-                committed,
-            })
-            .collect(),
-        gained: change.gained,
-        lost: change.lost,
-    };
-    event("rebalance", stream, &data)
+/// Writes a `rebalance` event for each changed lane, with the partitions that a member reads.
+pub(super) fn rebalance(lanes: &Lanes, changes: Vec<(usize, Rebalanced)>) -> Vec<u8> {
+    let data = changes.into_iter().map(|(lane, change)| {
+        let Lane { topic, stream, .. } = &lanes[lane];
+        let partitions = stream.cursors().into_iter();
+        StreamRebalance {
+            topic: topic.name.to_string(),
+            member_epoch: stream.member_epoch().unwrap_or_default(),
+            partitions: partitions
+                .map(|(partition, next_offset, committed)| StreamPartition {
+                    partition,
+                    next_offset,
+                    committed,
+                })
+                .collect(),
+            gained: change.gained,
+            lost: change.lost,
+        }
+    });
+    events("rebalance", lanes, data)
 }
 
-/// Writes a `control` event with the client's offsets and lag.
-pub(super) fn control(
-    topic: &str,
-    stream: &Stream,
-    high_watermarks: &BTreeMap<u32, Offset>,
-) -> Vec<u8> {
-    let partitions = stream
-        .cursors()
-        .into_iter()
-        .map(|(partition, next_offset, committed)| {
-            let high_watermark = high_watermarks
-                .get(&partition)
-                .copied()
-                .unwrap_or(next_offset);
-            let lag = high_watermark.saturating_sub(next_offset);
-            Position {
-                partition,
-                next_offset,
-                committed,
-                high_watermark,
-                lag,
-            }
-        });
-    let partitions: Vec<Position> = partitions.collect();
-    let data = StreamStanding {
-        topic: topic.to_owned(),
-        member_epoch: stream.member_epoch().unwrap_or_default(),
+/// Writes a `control` event for each lane, with the client's offsets and lag.
+pub(super) fn control(lanes: &Lanes) -> Vec<u8> {
+    events("control", lanes, lanes.iter().map(standing))
+}
+
+fn standing(lane: &Lane) -> StreamStanding {
+    let position = |(partition, next_offset, committed)| {
+        let known = lane.high_watermarks.get(&partition).copied();
+        let high_watermark: Offset = known.unwrap_or(next_offset);
+        Position {
+            partition,
+            next_offset,
+            committed,
+            high_watermark,
+            lag: high_watermark.saturating_sub(next_offset),
+        }
+    };
+
+    let partitions: Vec<Position> = lane.stream.cursors().into_iter().map(position).collect();
+    StreamStanding {
+        topic: lane.topic.name.to_string(),
+        member_epoch: lane.stream.member_epoch().unwrap_or_default(),
         lag: partitions.iter().map(|position| position.lag).sum(),
         partitions,
-    };
-    event("control", stream, &data)
+    }
 }
 
-/// Writes the records of `pages` as events, and advances the stream past them. Writes at most
+/// Writes a `record` event, and advances the stream past the record. `write_object` appends the
+/// record's JSON object.
+fn record(
+    out: &mut Vec<u8>,
+    lanes: &mut Lanes,
+    (lane, partition, offset): (usize, u32, Offset),
+    write_object: impl FnOnce(&mut Vec<u8>),
+) {
+    lanes[lane].stream.sent(partition, offset);
+    out.extend_from_slice(b"event: record\n");
+    write_id(out, lanes);
+    out.extend_from_slice(b"data: ");
+    write_object(out);
+
+    if lanes.has_selector() {
+        // Reopen the object, to add one more field.
+        out.pop();
+        out.extend_from_slice(b",\"topic\":");
+        write_value(out, lanes[lane].topic.name.as_str());
+        out.push(b'}');
+    }
+    out.extend_from_slice(b"\n\n");
+}
+
+/// Writes records from a shared tail as events.
+pub(super) fn shared(lanes: &mut Lanes, lane: usize, entries: &[Arc<Entry>]) -> Vec<u8> {
+    let bytes = entries.iter().map(|entry| entry.encoded.len() + 96).sum();
+    let mut out = Vec::with_capacity(bytes);
+
+    for entry in entries {
+        let at = (lane, entry.partition, entry.offset);
+        record(&mut out, lanes, at, |out| {
+            out.extend_from_slice(&entry.encoded);
+        });
+    }
+    out
+}
+
+/// Writes the matching records of `pages` as events, and advances the stream. Writes at most
 /// `records_max` records and about `bytes_max` bytes, but at least one record if there is one.
-/// Returns the events, and the size of their records in bytes.
+/// Returns the events, and the bytes of the records that were sent or passed over in each lane.
 pub(super) fn records(
-    stream: &mut Stream,
+    lanes: &mut Lanes,
     pages: &[(Cursor, Page)],
+    filter: &Filter,
     (records_max, bytes_max): (u32, usize),
-) -> (Vec<u8>, usize) {
+) -> (Vec<u8>, BTreeMap<usize, usize>) {
     let mut out = vec![];
     let mut count = 0;
-    let mut delivered = 0;
-    let mut id = String::new();
-    for (_, page) in pages {
-        stream.skipped_to(page.partition, page.from);
-        stream.readable(page.partition, page.readable_end);
-        for record in page.records() {
-            let size =
-                record.key.map_or(0, <[u8]>::len) + record.headers.len() + record.value.len();
-            if count >= records_max || (count > 0 && out.len() + size > bytes_max) {
-                return (out, delivered);
+    let mut scanned = BTreeMap::new();
+
+    for (cursor, page) in pages {
+        let Some(lane) = lanes.index_of(cursor.at.topic) else {
+            continue;
+        };
+        let partition = page.partition;
+        lanes[lane].stream.skipped_to(partition, page.from);
+        lanes[lane].stream.readable(partition, page.readable_end);
+
+        for next in page.records() {
+            let size = next.key.map_or(0, <[u8]>::len) + next.headers.len() + next.value.len();
+            if !filter.matches(next.key, next.headers) {
+                lanes[lane].stream.skipped_to(partition, next.offset + 1);
+            } else if count >= records_max || (count > 0 && out.len() + size > bytes_max) {
+                return (out, scanned);
+            } else {
+                record(&mut out, lanes, (lane, partition, next.offset), |out| {
+                    write_record(out, partition, &next, Layout::Line);
+                });
+                count += 1;
             }
-            stream.sent(page.partition, record.offset);
-            id.clear();
-            stream.write_id(&mut id);
-            write!(out, "event: record\nid: {id}\ndata: ").expect("text can be written to memory");
-            delivered += write_record(&mut out, page.partition, &record, Layout::Line);
-            out.extend_from_slice(b"\n\n");
-            count += 1;
+            *scanned.entry(lane).or_default() += FRAME_BYTES + size;
         }
     }
-    (out, delivered)
+    (out, scanned)
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use pubsub_core::group::stream::{Commits, Readable};
-    use pubsub_core::ids::{BrokerId, LeaderEpoch, TopicId};
-    use pubsub_core::record::{BatchBuilder, FRAME_BYTES, ValueKind};
+    use crate::service::topics::Topic;
+    use pubsub_core::control::image::{TopicConfig, TopicEntry};
+    use pubsub_core::group::stream::{Commits, Readable, Stream};
+    use pubsub_core::ids::{BrokerId, LeaderEpoch, TopicId, TopicName};
+    use pubsub_core::record::{BatchBuilder, ValueKind};
     use uuid::Uuid;
 
-    fn stream(partitions: u32) -> Stream {
-        let mut stream = Stream::new(
-            TopicId(Uuid::from_u128(0xabc)),
-            1,
-            Commits::Auto,
-            BTreeMap::new(),
-        );
+    const ID: TopicId = TopicId(Uuid::from_u128(0xabc));
+
+    fn lanes(partitions: u32) -> Lanes {
+        let mut stream = Stream::new(ID, 1, Commits::Auto, BTreeMap::new());
         let at = |partition| Readable {
             partition,
             committed: 9,
@@ -169,7 +240,15 @@ mod tests {
             is_set: true,
         };
         stream.joined(3, &(0..partitions).map(at).collect::<Vec<_>>());
-        stream
+
+        let name = TopicName::try_from("t").unwrap();
+        let entry = Arc::new(TopicEntry {
+            name: name.clone(),
+            config: TopicConfig::with_copies(1, 1),
+            partitions: Vec::new(),
+            grown: false,
+        });
+        Lane::new(Topic { name, id: ID, entry }, stream).into()
     }
 
     fn page(partition: u32, count: u32, high_watermark: Offset) -> (Cursor, Page) {
@@ -199,7 +278,7 @@ mod tests {
             replica,
         };
         let at = pubsub_core::ids::TopicPartition {
-            topic: TopicId(Uuid::nil()),
+            topic: ID,
             partition,
         };
         (
@@ -213,40 +292,50 @@ mod tests {
 
     #[test]
     fn every_record_has_the_id_to_go_on_behind_it_and_is_one_line() {
-        let mut stream = stream(2);
-        let text =
-            String::from_utf8(records(&mut stream, &[page(1, 9, 12)], (10, 1_000)).0).unwrap();
+        let mut lanes = lanes(2);
+        let all = Filter::default();
+        let (out, _) = records(&mut lanes, &[page(1, 9, 12)], &all, (10, 1_000));
+        let text = String::from_utf8(out).unwrap();
         let ids: Vec<_> = text
             .lines()
             .filter_map(|line| line.strip_prefix("id: "))
             .collect();
         assert_eq!(ids, ["0:9,1:10@abc.1", "0:9,1:11@abc.1"]);
         assert_eq!(text.lines().count(), 8, "{text:?}");
-        assert_eq!(stream.cursors(), [(0, 10, 9), (1, 12, 9)]);
+        assert_eq!(lanes[0].stream.cursors(), [(0, 10, 9), (1, 12, 9)]);
     }
 
     #[test]
     fn a_piece_is_bounded_and_the_rest_comes_with_the_next_one() {
-        let mut stream = stream(2);
-        let (_, delivered) = records(
-            &mut stream,
-            &[page(0, 9, 99), page(1, 9, 99)],
-            (3, 1_000_000),
-        );
-        assert_eq!(delivered, 3 * (FRAME_BYTES + 3));
-        assert_eq!(stream.cursors(), [(0, 13, 9), (1, 10, 9)]);
-        records(&mut stream, &[page(1, 9, 99)], (100, 1));
-        assert_eq!(stream.cursors()[1].1, 11, "one record always fits");
+        let mut lanes = lanes(2);
+        let all = Filter::default();
+        let pages = [page(0, 9, 99), page(1, 9, 99)];
+
+        let (_, delivered) = records(&mut lanes, &pages, &all, (3, 1_000_000));
+        assert_eq!(delivered[&0], 3 * (FRAME_BYTES + 3));
+        assert_eq!(lanes[0].stream.cursors(), [(0, 13, 9), (1, 10, 9)]);
+
+        records(&mut lanes, &pages[1..], &all, (100, 1));
+        assert_eq!(lanes[0].stream.cursors()[1].1, 11, "one record always fits");
+    }
+
+    #[test]
+    fn records_that_do_not_match_advance_the_stream_and_count_as_read() {
+        let mut lanes = lanes(1);
+        let mut filter = Filter::default();
+        filter.keys.insert("other".to_owned());
+
+        let (out, scanned) = records(&mut lanes, &[page(0, 9, 99)], &filter, (1, 1));
+        assert!(out.is_empty());
+        assert_eq!(scanned[&0], 7 * (FRAME_BYTES + 3));
+        assert_eq!(lanes[0].stream.next_offset(0), Some(17));
     }
 
     #[test]
     fn a_standing_adds_the_lag_of_all_partitions() {
-        let text = String::from_utf8(control(
-            "t",
-            &stream(2),
-            &BTreeMap::from([(0, 14), (1, 10)]),
-        ))
-        .unwrap();
+        let mut lanes = lanes(2);
+        lanes[0].high_watermarks = BTreeMap::from([(0, 14), (1, 10)]);
+        let text = String::from_utf8(control(&lanes)).unwrap();
         let data = text
             .lines()
             .find_map(|line| line.strip_prefix("data: "))

@@ -1,0 +1,207 @@
+//! Filters, which select records by their keys and headers.
+
+use crate::work::Condition;
+use serde_json::{Map, Value};
+use std::collections::BTreeSet;
+
+/// The maximum number of keys, key prefixes and conditions in one filter.
+pub const TERMS_MAX: usize = 100;
+/// The maximum total size of a filter's keys, key prefixes and conditions, in bytes.
+pub const BYTES_MAX: usize = 4 << 10;
+
+/// Selects the records that a read or a stream returns. The default filter matches every record.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Filter {
+    /// A record must have one of these keys, or a key with one of `key_prefixes`. If both sets are
+    /// empty, the key does not matter.
+    pub keys: BTreeSet<String>,
+    /// See `keys`.
+    pub key_prefixes: BTreeSet<String>,
+    /// A record must also meet all of these conditions.
+    pub conditions: Vec<Condition>,
+}
+
+impl Filter {
+    /// Returns whether the filter matches every record.
+    pub fn is_empty(&self) -> bool {
+        !self.restricts_keys() && self.conditions.is_empty()
+    }
+
+    /// Returns whether the filter has keys or key prefixes.
+    pub fn restricts_keys(&self) -> bool {
+        !self.keys.is_empty() || !self.key_prefixes.is_empty()
+    }
+
+    /// Returns whether `key` passes the filter's keys and key prefixes. Ignores the conditions.
+    pub fn allows_key(&self, key: Option<&[u8]>) -> bool {
+        let is_listed = |key: &[u8]| {
+            let mut prefixes = self.key_prefixes.iter();
+            std::str::from_utf8(key).is_ok_and(|key| self.keys.contains(key))
+                || prefixes.any(|prefix| key.starts_with(prefix.as_bytes()))
+        };
+        !self.restricts_keys() || key.is_some_and(is_listed)
+    }
+
+    /// Returns whether a record with this key and these headers, as stored JSON, matches.
+    pub fn matches(&self, key: Option<&[u8]>, headers: &[u8]) -> bool {
+        self.allows_key(key)
+            && (self.conditions.is_empty()
+                || conditions_hold(&self.conditions, key, &parse_headers(headers)))
+    }
+
+    /// Returns whether the filter is within [`TERMS_MAX`] and [`BYTES_MAX`].
+    pub fn is_within_limits(&self) -> bool {
+        let terms = self.query();
+        let bytes: usize = terms.iter().map(|(_, text)| text.len()).sum();
+        terms.len() <= TERMS_MAX && bytes <= BYTES_MAX
+    }
+
+    /// Returns the query parameters that express this filter.
+    pub fn query(&self) -> Vec<(&'static str, String)> {
+        let keys = self.keys.iter().map(|key| ("key", key.clone()));
+        let prefixes = self.key_prefixes.iter();
+        let prefixes = prefixes.map(|prefix| ("key_prefix", prefix.clone()));
+        let conditions = self.conditions.iter().flat_map(condition_texts);
+
+        keys.chain(prefixes)
+            .chain(conditions.map(|text| ("filter", text)))
+            .collect()
+    }
+}
+
+/// Parses a record's stored headers. A record without headers has an empty map.
+pub fn parse_headers(json: &[u8]) -> Map<String, Value> {
+    match json {
+        [] => Map::new(),
+        json => serde_json::from_slice(json).unwrap_or_default(),
+    }
+}
+
+/// Returns whether a record meets all conditions. A header that is not a string is compared as JSON.
+pub fn conditions_hold(
+    conditions: &[Condition],
+    key: Option<&[u8]>,
+    headers: &Map<String, Value>,
+) -> bool {
+    conditions.iter().all(|condition| match &condition.header {
+        None => condition.fits(key),
+        Some(name) => match headers.get(name) {
+            Some(Value::String(text)) => condition.fits(Some(text.as_bytes())),
+            Some(other) => condition.fits(Some(other.to_string().as_bytes())),
+            None => false,
+        },
+    })
+}
+
+/// Parses `header:NAME=TEXT`, `header:NAME^=TEXT`, `key=TEXT` or `key^=TEXT`.
+///
+/// # Errors
+/// Fails with a message for the user if the text has another form, or is probably a mistake.
+pub fn parse_condition(text: &str) -> Result<Condition, String> {
+    const USAGE: &str = "use header:NAME=TEXT, header:NAME^=TEXT, key=TEXT or key^=TEXT";
+
+    let (what, wanted) = text.split_once('=').ok_or(USAGE)?;
+    let (what, is_prefix) = what
+        .strip_suffix('^')
+        .map_or((what, false), |what| (what, true));
+    if let Some(reason) = likely_mistake(what, wanted) {
+        return Err(format!("{reason}; {USAGE}"));
+    }
+
+    let header = match what.strip_prefix("header:") {
+        Some("") => return Err(USAGE.to_owned()),
+        None if what != "key" => return Err(USAGE.to_owned()),
+        header => header.map(str::to_owned),
+    };
+    Ok(Condition {
+        header,
+        equals: (!is_prefix).then(|| wanted.to_owned()),
+        prefix: is_prefix.then(|| wanted.to_owned()),
+    })
+}
+
+/// Describes an unsupported operator or stray quotes in a condition. Such characters would be
+/// matched literally, so the condition would match nothing and every record would be skipped.
+fn likely_mistake(what: &str, wanted: &str) -> Option<&'static str> {
+    const QUOTES: [char; 2] = ['"', '\''];
+    let name = what.strip_prefix("header:").unwrap_or(what);
+    let quoted = |text: &str| text.len() > 1 && text.starts_with(QUOTES) && text.ends_with(QUOTES);
+
+    if name.ends_with(['!', '<', '>', '~', '*', '$', '|', '+', '?', ':', '^'])
+        || wanted.starts_with(['=', '~'])
+    {
+        Some("the only operators are = and ^=")
+    } else if name.trim() != name || wanted.trim() != wanted {
+        Some("spaces around the name or the text are not allowed")
+    } else if quoted(name) || quoted(wanted) {
+        Some("quotes around the name or the text are not allowed")
+    } else {
+        None
+    }
+}
+
+/// Writes a condition in the syntax of [`parse_condition`], with one text for each operator.
+fn condition_texts(condition: &Condition) -> Vec<String> {
+    let what = match &condition.header {
+        Some(name) => format!("header:{name}"),
+        None => "key".to_owned(),
+    };
+
+    match (&condition.equals, &condition.prefix) {
+        (Some(whole), Some(prefix)) => vec![format!("{what}={whole}"), format!("{what}^={prefix}")],
+        (Some(whole), None) => vec![format!("{what}={whole}")],
+        (None, prefix) => vec![format!("{what}^={}", prefix.as_deref().unwrap_or_default())],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn filter(keys: &[&str], prefixes: &[&str], conditions: &[&str]) -> Filter {
+        Filter {
+            keys: keys.iter().map(|key| (*key).to_owned()).collect(),
+            key_prefixes: prefixes.iter().map(|key| (*key).to_owned()).collect(),
+            conditions: conditions
+                .iter()
+                .map(|text| parse_condition(text).unwrap())
+                .collect(),
+        }
+    }
+
+    #[test]
+    fn a_record_needs_one_of_the_keys_and_all_conditions() {
+        let filter = filter(&["a"], &["eu/"], &["header:kind=order", "header:n^=1"]);
+        let both = br#"{"kind":"order","n":12}"#;
+
+        assert!(filter.matches(Some(b"a"), both));
+        assert!(filter.matches(Some(b"eu/\xff"), both));
+        assert!(!filter.matches(Some(b"ab"), both));
+        assert!(!filter.matches(None, both));
+        assert!(!filter.matches(Some(b"a"), br#"{"kind":"order"}"#));
+        assert!(!filter.matches(Some(b"a"), b""));
+        assert!(Filter::default().matches(None, b""));
+    }
+
+    #[test]
+    fn the_query_has_the_texts_that_were_parsed() {
+        let query = filter(&["a"], &["b/"], &["header:x=1=2", "key^=b/c"]).query();
+        let query: Vec<_> = query.iter().map(|(name, text)| (*name, &**text)).collect();
+
+        let expected = [
+            ("key", "a"),
+            ("key_prefix", "b/"),
+            ("filter", "header:x=1=2"),
+            ("filter", "key^=b/c"),
+        ];
+        assert_eq!(query, expected);
+    }
+
+    #[test]
+    fn a_condition_that_could_never_match_as_meant_is_rejected() {
+        for text in ["kind=a", "header:=a", "key!=a", "key==a", "key='a'", "key"] {
+            assert!(parse_condition(text).is_err(), "{text}");
+        }
+    }
+}

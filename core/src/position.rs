@@ -1,0 +1,154 @@
+//! The position of a reader of several topics, as text that the reader sends back to resume.
+//!
+//! The text is `VERSION_TOPIC-OFFSET.OFFSET_TOPIC-…`, which needs no escaping in a URL. `VERSION`
+//! is the version of the metadata in which the topics were selected, and `TOPIC` is the low half of
+//! a topic's id, in hexadecimal. Each partition has its next offset, or `x` if it has none.
+
+use crate::ids::{Offset, TopicId};
+use crate::limits::SELECTED_PARTITIONS_MAX;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+/// A reader's next offset in each partition of its topics.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Position {
+    version: u64,
+    /// The next offset of each partition, by the topic's [`short_id`].
+    topics: BTreeMap<u64, Vec<Option<Offset>>>,
+}
+
+/// Where a reader continues in one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resume {
+    /// At this offset.
+    At(Offset),
+    /// The reader knew the partition, but had not resolved its start yet.
+    Unresolved,
+    /// The partition appeared later, so the reader starts at its first record.
+    New,
+}
+
+impl Position {
+    /// Parses the text that [`fmt::Display`] writes.
+    pub fn parse(text: &str) -> Option<Self> {
+        let offset = |text: &str| match text {
+            "x" => Some(None),
+            _ => Offset::try_from(text.parse::<i64>().ok()?).ok().map(Some),
+        };
+        let topic = |text: &str| {
+            let (id, offsets) = text.split_once('-')?;
+            let offsets: Option<Vec<_>> = offsets.split('.').map(offset).collect();
+            Some((u64::from_str_radix(id, 16).ok()?, offsets?))
+        };
+
+        let mut parts = text.split('_');
+        let position = Self {
+            version: parts.next()?.parse().ok()?,
+            topics: parts.map(topic).collect::<Option<_>>()?,
+        };
+
+        // A broker with older metadata keeps the topics that it does not know, and adds its own.
+        let partitions: usize = position.topics.values().map(Vec::len).sum();
+        (partitions <= 2 * SELECTED_PARTITIONS_MAX).then_some(position)
+    }
+
+    /// Returns where the reader continues in a partition.
+    pub fn start(&self, topic: TopicId, partition: u32) -> Resume {
+        let offsets = self.topics.get(&short_id(topic));
+        match offsets.and_then(|offsets| offsets.get(partition as usize)) {
+            Some(Some(offset)) => Resume::At(*offset),
+            Some(None) => Resume::Unresolved,
+            None => Resume::New,
+        }
+    }
+
+    /// Sets a partition's next offset, or marks it as unresolved. Lower partitions of the topic that
+    /// have no entry yet become unresolved.
+    pub fn set(&mut self, topic: TopicId, partition: u32, next: Option<Offset>) {
+        let offsets = self.topics.entry(short_id(topic)).or_default();
+        let index = partition as usize;
+        if offsets.len() <= index {
+            offsets.resize(index + 1, None);
+        }
+        offsets[index] = next;
+    }
+
+    /// Drops the topics that are not among those `selected` in the metadata of this `version`.
+    ///
+    /// Drops nothing if that metadata is older than the position, because it may lack a topic that
+    /// the reader has started to read on another broker.
+    pub fn retain_selected(&mut self, version: u64, selected: &[TopicId]) {
+        if version < self.version {
+            return;
+        }
+
+        let selected: BTreeSet<u64> = selected.iter().copied().map(short_id).collect();
+        self.topics.retain(|id, _| selected.contains(id));
+        self.version = version;
+    }
+}
+
+fn short_id(topic: TopicId) -> u64 {
+    topic.0.as_u64_pair().1
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.version)?;
+
+        for (id, offsets) in &self.topics {
+            write!(f, "_{id:x}")?;
+            for (index, offset) in offsets.iter().enumerate() {
+                f.write_str(if index == 0 { "-" } else { "." })?;
+                match offset {
+                    Some(offset) => write!(f, "{offset}")?,
+                    None => f.write_str("x")?,
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use uuid::Uuid;
+
+    const A: TopicId = TopicId(Uuid::from_u128(0xa));
+    const B: TopicId = TopicId(Uuid::from_u128(0xb));
+
+    #[test]
+    fn a_position_survives_as_text() {
+        let mut position = Position::default();
+        position.retain_selected(7, &[A]);
+        position.set(A, 1, Some(42));
+
+        assert_eq!(position.to_string(), "7_a-x.42");
+        assert_eq!(Position::parse("7_a-x.42"), Some(position.clone()));
+        assert_eq!(
+            [(A, 0), (A, 1), (A, 2), (B, 0)].map(|(topic, number)| position.start(topic, number)),
+            [Resume::Unresolved, Resume::At(42), Resume::New, Resume::New]
+        );
+    }
+
+    #[test]
+    fn only_metadata_that_is_recent_enough_drops_a_topic() {
+        let mut position = Position::parse("7_a-1_b-2").unwrap();
+
+        position.retain_selected(6, &[A]);
+        assert_eq!(position.to_string(), "7_a-1_b-2");
+
+        position.retain_selected(8, &[A]);
+        assert_eq!(position.to_string(), "8_a-1");
+    }
+
+    #[test]
+    fn other_texts_are_rejected() {
+        let long = format!("1_a-{}", ["0"; 2_001].join("."));
+        let overflow = "1_a-9223372036854775808";
+        for text in ["", "0:5@abc.1", "1_a", "1_a--1", "1_z-1", overflow, &long] {
+            assert_eq!(Position::parse(text), None, "{text}");
+        }
+    }
+}
