@@ -9,8 +9,9 @@ use crate::service::coordinator::{Identity, coordinator_deadline, instance, read
 use crate::service::dead_letters::work_status;
 use crate::service::error::{ServiceError, ServiceResult, group as group_error, past_the_end};
 use crate::service::topics::Topic;
+use pubsub_core::control::image::Image;
 use pubsub_core::group::{CommitOffset, GroupError, Held, Joined, Reader, requests};
-use pubsub_core::ids::{GroupId, Offset, TopicPartition};
+use pubsub_core::ids::{GroupId, Offset, TopicId, TopicPartition};
 use pubsub_core::partition::Role;
 use pubsub_core::wire::admin::{
     AssignedPartition, GroupList, GroupPartition, GroupStatus, GroupSummary, MemberDetail,
@@ -20,6 +21,11 @@ use pubsub_core::wire::client::{
     UnsubscribeRequest, Unsubscribed,
 };
 use pubsub_core::wire::error::ProblemCode;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a commit waits for this broker's metadata to contain the topic id that it names.
+const TOPIC_ID_WAIT: Duration = Duration::from_secs(1);
 
 /// Joins a group, or looks up the committed offsets of a consumer that has no group. Returns the
 /// partitions to read, with the offset at which to start in each.
@@ -117,11 +123,12 @@ pub(crate) async fn unsubscribe(
     })
 }
 
-/// Commits an offset.
+/// Commits an offset. If `topic_id` is given, the topic must have that id.
 pub(crate) async fn commit(
     service: &Service,
     cx: &Context,
     request: CommitRequest,
+    topic_id: Option<TopicId>,
 ) -> ServiceResult<Committed> {
     cx.may_consume(&request.topic, request.group_id.as_ref())?;
     let offset = finished(&request)?;
@@ -133,7 +140,7 @@ pub(crate) async fn commit(
         let detail = "invalid offset: use the offset of the last processed record, or -1 for none";
         return Err(ServiceError::new(ProblemCode::InvalidOffset, detail));
     }
-    let topic = service.topic(cx, &request.topic).await?;
+    let topic = topic_with_id(service, cx, &request.topic, topic_id).await?;
     let tp = topic.partition_or_only(request.partition, "body")?;
     let partition = tp.partition;
     if let Ok(offset) = u64::try_from(offset) {
@@ -167,6 +174,35 @@ pub(crate) async fn commit(
         next_offset: behind(committed),
         replica_id: service.id,
     })
+}
+
+/// Looks up a topic by name, and checks that it has not been recreated since it had the id `id`.
+async fn topic_with_id(
+    service: &Service,
+    cx: &Context,
+    name: &str,
+    id: Option<TopicId>,
+) -> ServiceResult<Topic> {
+    let topic = service.topic(cx, name).await?;
+    let Some(id) = id.filter(|id| *id != topic.id) else {
+        return Ok(topic);
+    };
+
+    // The client may have read a recreated topic through a broker with newer metadata.
+    let knows_id =
+        |image: &Image| image.topics.contains_key(&id) || image.tombstones.contains_key(&id);
+    service
+        .image_where(Instant::now() + TOPIC_ID_WAIT, knows_id)
+        .await;
+    let topic = service.topic(cx, name).await?;
+    if topic.id == id {
+        return Ok(topic);
+    }
+
+    let detail = format!(
+        "topic {name} has another topic_id, so it was deleted and recreated: nothing was committed"
+    );
+    Err(ServiceError::new(ProblemCode::TopicNotFound, detail))
 }
 
 /// Returns the next offset to read after a committed offset.
@@ -203,7 +239,7 @@ fn finished(request: &CommitRequest) -> ServiceResult<i64> {
 
 /// Rejects a commit of an offset that does not exist yet. Otherwise the group would skip all future
 /// records up to that offset.
-async fn check_end(
+pub(super) async fn check_end(
     service: &Service,
     topic: &Topic,
     tp: TopicPartition,

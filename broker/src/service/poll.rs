@@ -1,6 +1,10 @@
 //! The poll operation: joins a group or renews the membership, and reads after the committed
 //! offsets.
 
+pub(crate) mod members;
+pub(crate) mod selected;
+mod starts;
+
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::coordinator::Identity;
@@ -10,6 +14,7 @@ use crate::service::fetch::{Cursor, Reading, beyond, is_beyond, sticky};
 use crate::service::groups::behind;
 use crate::service::topics::Topic;
 use futures::TryFutureExt;
+use pubsub_core::filter::Filter;
 use pubsub_core::group::{GroupError, Reader};
 use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
 use pubsub_core::limits::GROUP_SESSION_MS;
@@ -68,6 +73,8 @@ pub(crate) struct PollOptions {
     pub(crate) partition: Option<u32>,
     pub(crate) who: Identity,
     pub(crate) from: From,
+    /// Empty unless the reader has neither a group nor a consumer id.
+    pub(crate) filter: Filter,
     pub(crate) records_max: u32,
     pub(crate) bytes_max: usize,
     pub(crate) timeout: Duration,
@@ -158,7 +165,8 @@ impl Poll<'_> {
                 }
                 continue;
             }
-            let filled = self.reading.pages(cursors, until).await?;
+            let filter = &self.wanted.filter;
+            let filled = self.reading.scan(cursors, filter, until).await?;
             let pages = &filled.pages;
             if let Some((_, page)) = pages
                 .iter()
@@ -172,7 +180,8 @@ impl Poll<'_> {
                 ));
             }
             let over = Instant::now() >= deadline || self.service.is_stopping();
-            if over || pages.iter().any(|(_, page)| !page.is_empty()) {
+            // A scan returns even without a match, because its reader needs to know where it stopped.
+            if over || !filter.is_empty() || pages.iter().any(|(_, page)| !page.is_empty()) {
                 return Ok(filled);
             }
         }

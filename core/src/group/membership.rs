@@ -79,6 +79,10 @@ pub(super) struct Member {
     /// The session timeout in milliseconds, if the member requested one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     session_ms: Option<u64>,
+    /// Whether the member reads through a selector, and so wants its partitions balanced across
+    /// topics. Requires `Feature::Selectors`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    spread: bool,
     #[serde(skip)]
     pub(super) session: Session,
 }
@@ -95,6 +99,7 @@ pub(super) struct Joining<'a> {
     pub(super) instance: Option<&'a str>,
     pub(super) session_ms: Option<u64>,
     pub(super) profile: Option<&'a Profile>,
+    pub(super) spread: bool,
 }
 
 impl Member {
@@ -324,7 +329,7 @@ impl Membership {
         let is_known = known.is_some();
         self.note_profile(joining);
         if !is_known {
-            self.admit(consumer, topic, partitions, epochs)
+            self.admit(joining, partitions, epochs)
                 .inspect_err(|_| self.forget_profiles())?;
         } else if anew {
             self.begin_epoch(epochs);
@@ -334,9 +339,11 @@ impl Membership {
                 .begin_again(consumer, self.epoch);
         }
         let sharing = self.topics.get_mut(&topic).expect("the member is in it");
+        let member = sharing.members.get_mut(consumer).expect("it was admitted");
+        let starts_spreading = joining.spread && !std::mem::replace(&mut member.spread, true);
         // Recompute the target assignment if the topic has gained partitions, or if the target
         // includes members that have left. Version 0.2.0 stored such invalid targets.
-        if sharing.partitions < partitions || !sharing.is_covered() {
+        if starts_spreading || sharing.partitions < partitions || !sharing.is_covered() {
             sharing.partitions = sharing.partitions.max(partitions);
             self.aim(topic);
             self.spread();
@@ -359,11 +366,16 @@ impl Membership {
 
     fn admit(
         &mut self,
-        consumer: &ConsumerId,
-        topic: TopicId,
+        joining: &Joining<'_>,
         partitions: u32,
         epochs: &mut u64,
     ) -> Result<(), GroupError> {
+        let Joining {
+            consumer,
+            topic,
+            spread,
+            ..
+        } = *joining;
         let before = self.clone();
         self.begin_epoch(epochs);
         let sharing = self.topics.entry(topic).or_default();
@@ -373,6 +385,7 @@ impl Membership {
             assigned: BTreeMap::new(),
             instance: None,
             session_ms: None,
+            spread,
             session: Session::default(),
         };
         sharing.members.insert(consumer.clone(), member);

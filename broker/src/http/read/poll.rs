@@ -1,18 +1,25 @@
 //! `GET /poll`: returns a consumer's unread records as soon as there are any.
 
-use crate::http::read::json::{Layout, write_record, write_value};
+use crate::http::read::json::write_value;
+use crate::http::read::page::RecordArray;
+use crate::http::read::selected;
 use crate::http::serve::leased::leased;
+use crate::http::serve::query::Query;
 use crate::http::serve::{App, Call};
 use crate::service::coordinator::{Identity, instance, reader};
-use crate::service::error::ServiceResult;
+use crate::service::error::{ServiceError, ServiceResult, UNKNOWN_FIELD};
 use crate::service::fetch::Cursor;
 use crate::service::fetch::rotation::Filled;
 use crate::service::page::Page;
+use crate::service::poll::members::selector;
+use crate::service::poll::selected::SelectedOptions;
 use crate::service::poll::{self, From, PollOptions};
 use crate::service::topics::Topic;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::HeaderValue;
+use pubsub_core::filter::Filter;
+use pubsub_core::group::Reader;
 use pubsub_core::ids::{BrokerId, ConsumerId, GroupId, Offset};
 use pubsub_core::limits::{POLL_TIMEOUT_MS_MAX, POLL_WAIT_MS_MAX};
 use pubsub_core::quota::Rate;
@@ -29,7 +36,12 @@ const TIMEOUT_MS_DEFAULT: u64 = 15_000;
 #[utoipa::path(
     get, path = "/poll", tag = "read",
     params(
-        ("topic" = String, Query, description = "The topic's name"),
+        ("topic" = Option<String>, Query, description = "The topic's name; required unless `topics` is given"),
+        ("topics" = Option<String>, Query, description = "Instead of `topic`: comma-separated names and patterns, in which `*` \
+            matches any text. The response is then a `PolledTopics`"),
+        ("from" = Option<String>, Query, description = "With `topics`: `earliest` (default), `latest` or a time. Applies to the \
+            topics that match when the reader begins; later ones are read from their start"),
+        ("position" = Option<String>, Query, description = "With `topics`: the `position` of the previous response"),
         ("partition" = Option<u32>, Query, minimum = 0, description = "Read only this partition; by default, \
             a group member reads its assigned partitions, and any other consumer reads all partitions"),
         ("group_id" = Option<String>, Query, description = "Read as a member of this consumer group. The \
@@ -50,6 +62,13 @@ const TIMEOUT_MS_DEFAULT: u64 = 15_000;
             milliseconds; default 15000, capped at 55000"),
         ("prefer_replica" = Option<i64>, Query, description = "Id of the broker to read from. Ignored if \
             that broker is down or has no replica of the partition"),
+        ("key" = Option<Vec<String>>, Query, description = "Return only records with this key. Repeat it, or add `key_prefix`, \
+            to allow several keys"),
+        ("key_prefix" = Option<Vec<String>>, Query, description = "Return only records whose key starts with this text. \
+            May be repeated"),
+        ("filter" = Option<Vec<String>>, Query, description = "A condition: `header:NAME=TEXT`, `header:NAME^=TEXT`, `key=TEXT` \
+            or `key^=TEXT`. If repeated, all must hold"),
+        ("token" = Option<String>, Query, description = "A token for an end user. No other kind is accepted in the URL"),
     ),
     responses(
         (status = 200, description = "Committed records, possibly none", body = Polled),
@@ -63,16 +82,39 @@ const TIMEOUT_MS_DEFAULT: u64 = 15_000;
     )
 )]
 pub(crate) async fn poll(State(app): State<App>, call: Call) -> ServiceResult<Response> {
-    let wanted = wanted(&call)?;
-    let (topic, filled) = poll::run(&app, &call.cx, &wanted).await?;
+    let mut wanted = match wanted(&call)? {
+        Wanted::Topic(wanted) => wanted,
+        Wanted::Selected(wanted) => return Box::pin(selected::poll(&app, &call.cx, &wanted)).await,
+    };
+    let mut cx = call.cx;
+    if wanted.who.reader == Reader::Anonymous {
+        let filter = std::mem::take(&mut wanted.filter);
+        (cx, wanted.filter) = cx.for_filtered_read(&wanted.topic, filter)?;
+    }
+
+    let (topic, filled) = poll::run(&app, &cx, &wanted).await?;
     let (response, delivered) = respond(&topic, app.id, filled, &wanted);
-    app.charge(&call.cx, topic.name.as_str(), Rate::Read, delivered);
+    if wanted.filter.is_empty() {
+        app.charge(&cx, topic.name.as_str(), Rate::Read, delivered);
+    }
     Ok(response)
 }
 
-fn wanted(call: &Call) -> ServiceResult<PollOptions> {
+/// The parameters of a poll, which reads either one topic or those that a selector matches.
+#[allow(clippy::large_enum_variant, reason = "it is unpacked at once")]
+enum Wanted {
+    Topic(PollOptions),
+    Selected(SelectedOptions),
+}
+
+fn wanted(call: &Call) -> ServiceResult<Wanted> {
     let mut query = call.query();
-    let topic = query.required("topic").to_owned();
+    let topics = query.text("topics").map(str::to_owned);
+    let selected_start = topics.is_some().then(|| selected::start(&mut query));
+    let topic = match topics {
+        Some(_) => String::new(),
+        None => single_topic(&mut query),
+    };
     let partition = query.number("partition", 0, u32::MAX);
     let group: Option<GroupId> = query.checked("group_id");
     let consumer: Option<ConsumerId> = query.checked("consumer_id");
@@ -81,29 +123,21 @@ fn wanted(call: &Call) -> ServiceResult<PollOptions> {
         .text("instance")
         .map(|text| instance(text.to_owned(), "query"))
         .transpose()?;
-    let from = query
-        .text("from_offset")
-        .map(|text| From::parse(text).ok_or(text.starts_with('-')));
-    let from = match from {
-        None => From::default(),
-        Some(Ok(from)) => from,
-        Some(Err(negative)) => {
-            let kind = if negative {
-                "greater_than_equal"
-            } else {
-                "int_parsing"
-            };
-            let msg = "use an offset of 0 or more, or comma-separated partition:offset pairs";
-            query.fault(kind, "from_offset", msg);
-            From::default()
-        }
-    };
+    let from = from_offset(&mut query);
+    let filter = query.filter();
     let (records_max, bytes_max) = query.limits();
     let timeout_ms = query
         .number("timeout_ms", 0, POLL_TIMEOUT_MS_MAX)
         .unwrap_or(TIMEOUT_MS_DEFAULT);
     let prefer = query.number::<i64>("prefer_replica", i64::MIN, i64::MAX);
     query.finish()?;
+
+    if !filter.is_empty() && (group.is_some() || consumer.is_some()) {
+        let msg = "a filter cannot be combined with group_id or consumer_id, because a commit \
+            would also cover the records that do not match: use a work queue with a filter";
+        let loc = ["query", "filter"];
+        return Err(ServiceError::field("value_error", &loc, msg));
+    }
     let reader = reader(group, consumer.as_ref())?;
     let prefer = prefer.and_then(|id| u32::try_from(id).ok()).map(BrokerId);
     let timeout = Duration::from_millis(timeout_ms.min(POLL_WAIT_MS_MAX));
@@ -113,16 +147,60 @@ fn wanted(call: &Call) -> ServiceResult<PollOptions> {
         instance,
         member_epoch,
     };
-    Ok(PollOptions {
-        topic,
-        partition,
-        who,
-        from,
-        records_max,
-        bytes_max,
-        timeout,
-        prefer,
+
+    Ok(match topics.zip(selected_start) {
+        Some((topics, (from, position))) => Wanted::Selected(SelectedOptions {
+            selector: selector(&topics, "query")?,
+            who,
+            from,
+            position,
+            filter,
+            records_max,
+            bytes_max,
+            timeout,
+            prefer,
+        }),
+        None => Wanted::Topic(PollOptions {
+            topic,
+            partition,
+            who,
+            from,
+            filter,
+            records_max,
+            bytes_max,
+            timeout,
+            prefer,
+        }),
     })
+}
+
+/// Reads `topic`, and refuses the parameters that need `topics`.
+fn single_topic(query: &mut Query<'_>) -> String {
+    for name in ["from", "position"] {
+        if query.text(name).is_some() {
+            let msg = "this parameter needs topics; for one topic, did you mean from_offset?";
+            query.fault(UNKNOWN_FIELD, name, msg);
+        }
+    }
+    query.required("topic").to_owned()
+}
+
+fn from_offset(query: &mut Query<'_>) -> From {
+    let Some(text) = query.text("from_offset") else {
+        return From::default();
+    };
+    if let Some(from) = From::parse(text) {
+        return from;
+    }
+
+    let kind = if text.starts_with('-') {
+        "greater_than_equal"
+    } else {
+        "int_parsing"
+    };
+    let msg = "use an offset of 0 or more, or comma-separated partition:offset pairs";
+    query.fault(kind, "from_offset", msg);
+    From::default()
 }
 
 /// Builds the poll response directly from the stored bytes of the records. Also returns the total
@@ -145,6 +223,7 @@ fn respond(topic: &Topic, me: BrokerId, filled: Filled, wanted: &PollOptions) ->
         topic.name.as_str(),
         replica,
         &pages,
+        &wanted.filter,
         (wanted.records_max, bytes_max),
     );
     let headers = if let [(_, page)] = &pages[..] {
@@ -167,38 +246,23 @@ fn capacity(pages: &[(Cursor, Page)], (records_max, bytes_max): (u32, usize)) ->
     256 + 128 * pages.len() + (written * (bytes / records.max(1) + 80)).min(bytes_max)
 }
 
-/// Appends the JSON of a [`Polled`] response to `out`. The response has at most `records_max`
-/// records and about `bytes_max` bytes, but the first available record is always included. Returns
-/// the total size of the included records, in bytes.
+/// Appends the JSON of a [`Polled`] response to `out`, with the records that match `filter` and fit
+/// the limits. Returns the total size of the included records, in bytes.
 pub(crate) fn write_polled(
     out: &mut Vec<u8>,
     topic: &str,
     replica: BrokerId,
     pages: &[(Cursor, Page)],
-    (records_max, bytes_max): (u32, usize),
+    filter: &Filter,
+    limits: (u32, usize),
 ) -> usize {
     out.extend_from_slice(b"{\"topic\":");
     write_value(out, topic);
     out.extend_from_slice(b",\"records\":[");
-    let start = out.len();
-    let mut count = 0;
-    let mut delivered = 0;
+    let mut records = RecordArray::new(out, filter, limits);
     let mut next = BTreeMap::new();
     for (cursor, page) in pages {
-        let mut next_offset = page.from;
-        for record in page.records() {
-            let size =
-                record.key.map_or(0, <[u8]>::len) + record.headers.len() + record.value.len();
-            if count >= records_max || (count > 0 && out.len() - start + size > bytes_max) {
-                break;
-            }
-            if count > 0 {
-                out.push(b',');
-            }
-            delivered += write_record(out, page.partition, &record, Layout::Document);
-            next_offset = record.offset + 1;
-            count += 1;
-        }
+        let next_offset = records.write(out, page, None);
         next.insert(
             page.partition,
             (next_offset, cursor.committed, page.readable_end),
@@ -223,7 +287,7 @@ pub(crate) fn write_polled(
         out.push(b'}');
     }
     out.extend_from_slice(b"]}");
-    delivered
+    records.delivered
 }
 
 fn write_standing(
@@ -298,7 +362,7 @@ mod tests {
 
     fn polled(pages: &[(Cursor, Page)], limits: (u32, usize)) -> Polled {
         let mut out = vec![];
-        write_polled(&mut out, "t", BrokerId(2), pages, limits);
+        write_polled(&mut out, "t", BrokerId(2), pages, &Filter::default(), limits);
         serde_json::from_slice(&out).unwrap()
     }
 
@@ -338,7 +402,8 @@ mod tests {
             (100, 300),
             (100, POLL_BYTES_MAX),
         ] {
-            let delivered = write_polled(&mut vec![], "t", BrokerId(2), &pages, limits);
+            let all = Filter::default();
+            let delivered = write_polled(&mut vec![], "t", BrokerId(2), &pages, &all, limits);
             assert_eq!(
                 delivered,
                 polled(&pages, limits).records.len() * (FRAME_BYTES + 1),

@@ -8,13 +8,16 @@ use crate::http::serve::call::{accepts, header_text};
 use crate::http::serve::leased::leased;
 use crate::http::serve::{App, Call, Segments};
 use crate::service::error::{ServiceError, ServiceResult, internal};
-use crate::service::fetch::{Cursor, Reading, beyond, is_beyond};
+use crate::service::fetch::rotation::Filled;
+use crate::service::fetch::{Cursor, Reading, beyond, is_beyond, nobody};
 use crate::service::memory::Lease;
 use crate::service::page::Page;
 use crate::service::topics::Topic;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use http::{HeaderMap, header};
+use http::{HeaderMap, HeaderValue, header};
+use pubsub_core::filter::Filter;
+use pubsub_core::ids::Offset;
 use pubsub_core::limits::{BATCH_BYTES_MAX, POLL_TIMEOUT_MS_MAX, POLL_WAIT_MS_MAX};
 use pubsub_core::peer::Start;
 use pubsub_core::quota::Rate;
@@ -23,6 +26,7 @@ use pubsub_core::wire::client::{
     AS_IT_IS_HEADER, BATCH_MEDIA_TYPE, LARGE_BATCH_MEDIA_TYPE, NDJSON, Polled,
 };
 use pubsub_core::wire::error::{Problem, ProblemCode};
+use pubsub_core::wire::selected::NEXT_OFFSET_HEADER;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -85,6 +89,7 @@ fn stop_at_large_batch(topic: &Topic, page: &mut Page) -> ServiceResult<()> {
 struct ReadOptions {
     partition: Option<u32>,
     from: Start,
+    filter: Filter,
     records_max: u32,
     bytes_max: usize,
     until: Instant,
@@ -104,6 +109,14 @@ struct ReadOptions {
         ("wait_ms" = Option<u64>, Query, minimum = 0, maximum = 60000, description = "How long to wait for a record, in \
             milliseconds; default 0, capped at 55000"),
         ("local" = Option<bool>, Query, description = "Read only from this broker's own replica"),
+        ("key" = Option<Vec<String>>, Query, description = "Return only records with this key. Repeat it, or add `key_prefix`, \
+            to allow several keys"),
+        ("key_prefix" = Option<Vec<String>>, Query, description = "Return only records whose key starts with this text. \
+            May be repeated"),
+        ("filter" = Option<Vec<String>>, Query, description = "A condition: `header:NAME=TEXT`, `header:NAME^=TEXT`, `key=TEXT` \
+            or `key^=TEXT`. If repeated, all must hold"),
+        ("token" = Option<String>, Query, description = "A token for an end user. No other kind is accepted in the URL"),
+        ("last_event_id" = Option<String>, Query, description = "For a live stream: like the `Last-Event-ID` header"),
     ),
     responses(
         (status = 200, description = "Committed records, possibly none. `Accept` selects JSON, JSON lines, record batches or a live stream",
@@ -120,12 +133,23 @@ pub(crate) async fn records(
     Segments(name): Segments<String>,
     call: Call,
 ) -> ServiceResult<Response> {
-    let wanted = wanted(&call)?;
+    let mut wanted = wanted(&call)?;
+    let form = form(&call.headers);
+    let filter = std::mem::take(&mut wanted.filter);
+    let (cx, filter) = match form {
+        Form::Batches if filter.is_empty() => (call.cx.clone(), filter),
+        Form::Batches => {
+            let msg = "stored batches cannot be filtered: accept JSON or JSON lines";
+            let loc = ["query", "filter"];
+            return Err(ServiceError::field("value_error", &loc, msg));
+        }
+        Form::Json | Form::Lines | Form::Events => call.cx.for_filtered_read(&name, filter)?,
+    };
+
     app.await_dead_letters(&name, wanted.until).await;
-    let topic = app.topic(&call.cx, &name).await?;
+    let topic = app.topic(&cx, &name).await?;
     let tp = topic.partition_or_only(wanted.partition, "query")?;
     let partition = tp.partition;
-    let form = form(&call.headers);
     if form == Form::Events {
         let start = wanted.from;
         let limits = (wanted.records_max, wanted.bytes_max);
@@ -133,18 +157,24 @@ pub(crate) async fn records(
     }
     let mut reading = Reading {
         newest: !call.headers.contains_key(AS_IT_IS_HEADER),
-        only_here: wanted.local || call.cx.is_forwarded(),
+        only_here: wanted.local || cx.is_forwarded(),
         sticky: app.turn(),
         records_max: wanted.records_max,
         bytes_max: wanted.bytes_max,
         whole_batches: form == Form::Batches,
-        ..Reading::of(&app, &topic, &call.cx)
+        ..Reading::of(&app, &topic, &cx)
     };
     let from = app
         .resolve_for(&mut reading, &topic, tp, wanted.from)
         .await?;
     let cursor = Cursor::new(tp, from);
-    let (mut page, bytes_max, lease) = reading.leased_page(cursor, wanted.until).await?;
+    let Filled {
+        mut pages,
+        bytes_max,
+        lease,
+        ..
+    } = reading.scan(vec![cursor], &filter, wanted.until).await?;
+    let (_, mut page) = pages.pop().ok_or_else(|| nobody(partition))?;
     if form == Form::Batches {
         page.cut_at_log_start()
             .map_err(|error| internal("remove deleted records from a batch", &error))?;
@@ -154,18 +184,16 @@ pub(crate) async fn records(
     } else if is_beyond(page.from, page.log_end) {
         return Err(beyond(&topic.name, partition, page.from, page.log_end));
     }
-    let (response, delivered) = respond(
-        &topic,
-        cursor,
-        page,
-        &ReadOptions {
-            bytes_max,
-            ..wanted
-        },
-        form,
-        lease,
-    );
-    app.charge(&call.cx, topic.name.as_str(), Rate::Read, delivered);
+
+    let wanted = ReadOptions {
+        filter,
+        bytes_max,
+        ..wanted
+    };
+    let (response, delivered) = respond(&topic, cursor, page, &wanted, form, lease);
+    if wanted.filter.is_empty() {
+        app.charge(&cx, topic.name.as_str(), Rate::Read, delivered);
+    }
     Ok(response)
 }
 
@@ -173,6 +201,7 @@ fn wanted(call: &Call) -> ServiceResult<ReadOptions> {
     let mut query = call.query();
     let partition = query.number("partition", 0, u32::MAX);
     let from = query.start("from");
+    let filter = query.filter();
     let local = query.flag("local");
     let (records_max, bytes_max) = query.limits();
     let wait_ms = query.number("wait_ms", 0, POLL_TIMEOUT_MS_MAX).unwrap_or(0);
@@ -182,6 +211,7 @@ fn wanted(call: &Call) -> ServiceResult<ReadOptions> {
     Ok(ReadOptions {
         partition,
         from,
+        filter,
         records_max,
         bytes_max,
         until,
@@ -202,6 +232,7 @@ fn respond(
 ) -> (Response, usize) {
     let mut out = vec![];
     let mut delivered = 0;
+    let mut next_header = None;
     let headers = page_headers(&page);
     let media = match form {
         Form::Batches => {
@@ -212,13 +243,9 @@ fn respond(
             BATCH_MEDIA_TYPE
         }
         Form::Lines => {
-            for (index, record) in (0..wanted.records_max).zip(page.records()) {
-                if index > 0 && out.len() + record.value.len() > wanted.bytes_max {
-                    break;
-                }
-                delivered += write_record(&mut out, page.partition, &record, Layout::Line);
-                out.push(b'\n');
-            }
+            let (next_offset, bytes) = write_lines(&mut out, &page, wanted);
+            next_header = Some([(NEXT_OFFSET_HEADER, HeaderValue::from(next_offset))]);
+            delivered = bytes;
             NDJSON
         }
         // `Form::Events` does not occur here, because a request for an event stream is handled
@@ -231,22 +258,44 @@ fn respond(
                 topic.name.as_str(),
                 replica,
                 &[(cursor, page)],
+                &wanted.filter,
                 limits,
             );
             "application/json"
         }
     };
     (
-        (headers, leased(lease, media, out)).into_response(),
+        (headers, next_header, leased(lease, media, out)).into_response(),
         delivered,
     )
+}
+
+/// Writes the records that match and fit, one on each line. Returns the offset at which the next
+/// read continues, and the size of those records in bytes.
+fn write_lines(out: &mut Vec<u8>, page: &Page, wanted: &ReadOptions) -> (Offset, usize) {
+    let mut next_offset = page.from;
+    let mut count = 0;
+    let mut delivered = 0;
+
+    for record in page.records() {
+        if wanted.filter.matches(record.key, record.headers) {
+            let is_too_large = count > 0 && out.len() + record.value.len() > wanted.bytes_max;
+            if count >= wanted.records_max || is_too_large {
+                break;
+            }
+            delivered += write_record(out, page.partition, &record, Layout::Line);
+            out.push(b'\n');
+            count += 1;
+        }
+        next_offset = record.offset + 1;
+    }
+    (next_offset, delivered)
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use http::{HeaderValue, header};
 
     #[test]
     fn the_form_follows_accept() {

@@ -1,5 +1,5 @@
 //! Balances the total number of partitions per member across topics, for members whose assignors
-//! request this.
+//! request this, and for those that read through a selector.
 //!
 //! Within one topic, the members' partition counts differ by at most one. This module only chooses
 //! which members get the extra partition.
@@ -10,16 +10,14 @@ use crate::ids::{ConsumerId, TopicId};
 use std::collections::BTreeMap;
 
 impl Membership {
-    /// Returns whether the topic takes part in balancing across topics. It does if all its members
-    /// are Kafka clients with an assignor other than `range`. The `range` assignor instead gives a
-    /// member the same partition numbers in each topic.
+    /// Returns whether the topic takes part in balancing across topics. It does if each of its
+    /// members reads through a selector, or is a Kafka client with an assignor other than `range`.
+    /// Other members get the same partition numbers in each topic instead.
     pub(super) fn is_spread(&self, sharing: &Sharing) -> bool {
-        let spreads = |name| {
-            self.kafka
-                .get(name)
-                .is_some_and(|member| member.profile.assignor != RANGE)
-        };
-        sharing.members.keys().all(spreads)
+        sharing.members.iter().all(|(name, member)| {
+            let kafka = self.kafka.get(name);
+            member.spread || kafka.is_some_and(|it| it.profile.assignor != RANGE)
+        })
     }
 
     /// Moves partitions between members in the target assignment, until no move would make the

@@ -239,6 +239,7 @@ impl Membership {
                 instance: None,
                 session_ms: Some(SESSION_MS),
                 profile: Some(&profile),
+                spread: false,
             };
             let given = self.join(now, &joining, epochs)?;
             if count.is_some() && !given.is_empty() {

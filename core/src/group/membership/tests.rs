@@ -83,6 +83,7 @@ impl World {
             instance: None,
             session_ms: None,
             profile: None,
+            spread: false,
         };
         match self.membership.join(self.now, &joining, &mut self.epochs) {
             Err(_) => *client = Client::default(),
@@ -205,6 +206,7 @@ fn a_group_that_does_not_fit_one_record_takes_no_more_members() {
                 assigned: BTreeMap::new(),
                 instance: None,
                 session_ms: None,
+                spread: false,
                 session: Session::default(),
             },
         )
@@ -228,6 +230,7 @@ fn a_group_that_does_not_fit_one_record_takes_no_more_members() {
             instance: None,
             session_ms: None,
             profile: None,
+            spread: false,
         };
         membership.join(0, &joining, &mut epochs)
     };
@@ -265,6 +268,7 @@ impl Namesakes {
             instance,
             session_ms: None,
             profile: None,
+            spread: false,
         };
         self.membership
             .join(0, &joining, &mut self.epochs)
@@ -370,6 +374,7 @@ impl Group {
             instance: None,
             session_ms,
             profile: None,
+            spread: false,
         };
         let given = self.membership.join(0, &joining, &mut self.epochs).unwrap();
         self.given
@@ -478,4 +483,32 @@ fn a_member_may_be_silent_for_as_long_as_it_asked() {
         .membership
         .expire(GROUP_SESSION_MS_MIN - 1, &mut group.epochs);
     assert_eq!(members(&group), 1, "no shorter than a slow network allows");
+}
+
+#[test]
+fn members_of_a_selector_share_topics_that_have_one_partition_each() {
+    let mut membership = Membership::default();
+    let mut epochs = 0;
+    let mut poll = |member: usize| -> usize {
+        let consumer = name(member);
+        let join = |number: u128| {
+            let joining = Joining {
+                consumer: &consumer,
+                topic: TopicId(Uuid::from_u128(number)),
+                partitions: 1,
+                standby: true,
+                held: None,
+                anew: false,
+                instance: None,
+                session_ms: None,
+                profile: None,
+                spread: true,
+            };
+            membership.join(0, &joining, &mut epochs).unwrap().len()
+        };
+        (1..=6).map(join).sum()
+    };
+
+    assert_eq!([0, 1, 2].map(&mut poll), [6, 0, 0]);
+    assert_eq!([0, 1, 2].map(&mut poll), [2, 2, 2]);
 }

@@ -1,0 +1,128 @@
+//! `GET /poll?topics=`: the parameters and the response of a poll of several topics.
+
+use crate::http::read::json::write_value;
+use crate::http::read::page::RecordArray;
+use crate::http::serve::App;
+use crate::http::serve::leased::leased;
+use crate::http::serve::query::Query;
+use crate::service::context::Context;
+use crate::service::error::ServiceResult;
+use crate::service::fetch::rotation::Filled;
+use crate::service::poll::selected::{self, Selected, SelectedOptions};
+use axum::response::Response;
+use pubsub_core::ids::TopicId;
+use pubsub_core::limits::GROUP_SESSION_MS;
+use pubsub_core::peer::Start;
+use pubsub_core::position::Position;
+use pubsub_core::quota::Rate;
+use pubsub_core::wire::client::Position as Progress;
+use pubsub_core::wire::selected::SelectedTopic;
+use std::collections::BTreeMap;
+
+/// The parameters that a poll of several topics refuses, each with the reason.
+const SINGLE_TOPIC: [(&str, &str); 4] = [
+    ("topic", "use either topic or topics"),
+    (
+        "partition",
+        "a poll with topics reads all partitions: use topic to read one",
+    ),
+    (
+        "from_offset",
+        "offsets differ between topics: use from to start, and position to continue",
+    ),
+    (
+        "member_epoch",
+        "a poll with topics always renews the assignment: send member_epoch to /subscribe to \
+         renew only the session",
+    ),
+];
+
+/// Reads `from` and `position`, and refuses the parameters that need a single topic.
+pub(super) fn start(query: &mut Query<'_>) -> (Start, Option<Position>) {
+    for (name, msg) in SINGLE_TOPIC {
+        if query.text(name).is_some() {
+            query.fault("value_error", name, msg);
+        }
+    }
+
+    let from = query.start("from");
+    if let Start::Offset(_) = from {
+        let msg = "offsets differ between topics: use earliest, latest or a time";
+        query.fault("value_error", "from", msg);
+    }
+
+    let position = query.text("position").map(Position::parse);
+    if let Some(None) = position {
+        let msg = "send the position of the previous response unchanged";
+        query.fault("value_error", "position", msg);
+    }
+    (from, position.flatten())
+}
+
+/// Runs the poll, and writes a `PolledTopics` directly from the stored bytes of the records.
+pub(super) async fn poll(
+    app: &App,
+    cx: &Context,
+    wanted: &SelectedOptions,
+) -> ServiceResult<Response> {
+    let Selected {
+        topics,
+        member_epochs,
+        errors,
+        filled,
+        mut position,
+    } = selected::run(app, cx, wanted).await?;
+    let Filled {
+        pages,
+        bytes_max,
+        lease,
+        ..
+    } = filled;
+
+    let mut described: BTreeMap<TopicId, SelectedTopic> = BTreeMap::new();
+    for topic in &topics {
+        let mut entry = SelectedTopic::new(topic.name.as_str(), topic.id);
+        entry.member_epoch = member_epochs.get(&topic.id).copied().unwrap_or(0);
+        entry.error = errors.get(&topic.id).map(|it| it.0.detail.to_string());
+        described.insert(topic.id, entry);
+    }
+
+    let mut out = b"{\"records\":[".to_vec();
+    let mut records = RecordArray::new(&out, &wanted.filter, (wanted.records_max, bytes_max));
+    for (cursor, page) in &pages {
+        let Some(entry) = described.get_mut(&cursor.at.topic) else {
+            continue;
+        };
+        let before = records.delivered;
+        let next_offset = records.write(&mut out, page, Some(entry.topic.as_str()));
+        if wanted.filter.is_empty() {
+            app.charge(cx, &entry.topic, Rate::Read, records.delivered - before);
+        }
+
+        position.set(cursor.at.topic, page.partition, Some(next_offset));
+        entry.partitions.push(Progress {
+            partition: page.partition,
+            next_offset,
+            committed: cursor.committed,
+            high_watermark: page.readable_end,
+            lag: page.readable_end.saturating_sub(next_offset),
+        });
+    }
+
+    let in_order = topics.iter().filter_map(|it| described.remove(&it.id));
+    let mut in_order: Vec<SelectedTopic> = in_order.collect();
+    for entry in &mut in_order {
+        entry.partitions.sort_by_key(|progress| progress.partition);
+    }
+
+    out.extend_from_slice(b"],\"topics\":");
+    write_value(&mut out, &in_order);
+    out.extend_from_slice(b",\"position\":");
+    write_value(&mut out, position.to_string());
+    out.extend_from_slice(b",\"member_epoch\":");
+    write_value(&mut out, member_epochs.values().max().copied().unwrap_or(0));
+    out.extend_from_slice(b",\"session_timeout_ms\":");
+    write_value(&mut out, GROUP_SESSION_MS);
+    out.push(b'}');
+    Ok(leased(lease, "application/json", out))
+}
