@@ -6,10 +6,11 @@ mod newest;
 mod session;
 mod sink;
 pub(crate) mod start;
+mod topics;
 
 use crate::connection::Connection;
 use crate::exit::Failure;
-use crate::signals::stop_signal;
+use crate::signals::{say, stop_signal};
 use clap::Args;
 use format::Format;
 use forms::Forms;
@@ -17,7 +18,10 @@ use pubsub_client::Client;
 use pubsub_client::consumer::{ConsumeError, Consumer, ConsumerConfig, Start};
 use pubsub_client::transport::CallError;
 use pubsub_core::amount;
+use pubsub_core::filter::{Filter, parse_condition};
+use pubsub_core::group::work::Condition;
 use pubsub_core::limits::{POLL_RECORDS_MAX, POLL_TIMEOUT_MS_MAX};
+use pubsub_core::selector::Selector;
 use pubsub_core::wire::error::ProblemCode;
 use session::Session;
 use std::time::Duration;
@@ -44,7 +48,9 @@ Examples:
   pubsub subscribe orders --from 10m --until-end -o json   the last ten minutes, then exit
   pubsub subscribe orders --from 2026-05-01 --partition 0 --max 1000 > records.txt
   pubsub subscribe orders --key customer-7                 only the records with this key
+  pubsub subscribe orders --filter header:kind=refund      only the records with this header
   pubsub subscribe orders --group-id billing               a member of a consumer group
+  pubsub subscribe 'orders.*'                              all matching topics, including later ones
 
 To share a topic's records among several consumers, start them with the same --group-id. Each record goes to
 one of these consumers. If there are more consumers than partitions, the extra consumers wait as standbys and
@@ -65,7 +71,8 @@ timestamp:<ms since 1970>. A time without a zone is in the local time zone, whic
 sets.
 
 Each record is printed on one line. If the output goes to a pipe or a file, only the records' values are
-printed by default.
+printed by default. With a pattern or several topics, every format names the record's topic, and a value is
+preceded by its topic and a tab.
 
 When a broker fails, the command continues reading from another broker, without gaps or duplicates. If no
 broker is reachable at startup, the command fails after 30 seconds. If the brokers become unreachable later,
@@ -74,7 +81,7 @@ the command prints a warning and keeps retrying.";
 /// Arguments of `pubsub subscribe`.
 #[derive(Debug, Args)]
 pub(crate) struct SubscribeArgs {
-    /// The topic
+    /// The topic, or comma-separated names and patterns in which `*` matches any text
     topic: String,
     /// Join this consumer group. The group's members divide the topic's partitions among themselves and share committed offsets
     #[arg(long, visible_alias = "group", value_name = "GROUP")]
@@ -90,9 +97,15 @@ pub(crate) struct SubscribeArgs {
     /// Start with the newest N records across all partitions
     #[arg(long, value_name = "N", conflicts_with_all = ["from", "group_id"], value_parser = clap::value_parser!(u32).range(1..=newest::COUNT_MAX))]
     last: Option<u32>,
-    /// Print only records with this key. To combine --key with --group-id or --consumer-id, also add --no-commit
+    /// Print only records with this key; may be repeated. To combine a filter with --group-id or --consumer-id, also add --no-commit
     #[arg(long)]
-    key: Option<String>,
+    key: Vec<String>,
+    /// Print only records whose key starts with this text; may be repeated. A record is printed if any --key or --key-prefix matches
+    #[arg(long, value_name = "PREFIX")]
+    key_prefix: Vec<String>,
+    /// Print only records that meet this condition: header:NAME=TEXT, header:NAME^=TEXT, key=TEXT or key^=TEXT. If repeated, all must hold
+    #[arg(long, value_name = "CONDITION", value_parser = parse_condition)]
+    filter: Vec<Condition>,
     /// Read only this partition
     #[arg(long, value_name = "N", conflicts_with = "group_id")]
     partition: Option<u32>,
@@ -135,14 +148,45 @@ impl SubscribeArgs {
     fn commits(&self) -> bool {
         !self.no_commit && (self.group_id.is_some() || self.consumer_id.is_some())
     }
+
+    fn record_filter(&self) -> Filter {
+        let mut filter = Filter::default();
+        filter.keys.extend(self.key.iter().cloned());
+        filter.key_prefixes.extend(self.key_prefix.iter().cloned());
+        filter.conditions.extend(self.filter.iter().cloned());
+        filter
+    }
+
+    /// Returns the command's result after the user has interrupted it with `missing` records left
+    /// to print. The interruption is a failure only if `--max` or `--until-end` was given.
+    fn interrupted(&self, missing: u64) -> Result<(), Failure> {
+        match self.max {
+            Some(max) => Err(Failure::interrupted(format!(
+                "interrupted; {missing} of {max} records were not printed"
+            ))),
+            None if self.until_end => Err(Failure::interrupted(
+                "interrupted before the end of the topic",
+            )),
+            None => {
+                if !self.quiet {
+                    say("[info] stopping consumer");
+                }
+                Ok(())
+            }
+        }
+    }
 }
 
 /// Prints records until the requested count or end is reached, or until Ctrl-C.
 pub(crate) async fn run(args: SubscribeArgs) -> Result<(), Failure> {
-    if args.key.is_some() && args.commits() {
+    let is_selector = Selector::is_meant(&args.topic);
+    if is_selector {
+        topics::check(&args)?;
+    }
+    if !args.record_filter().is_empty() && args.commits() {
         return Err(Failure::usage(
-            "--key cannot be used while committing offsets: records with other keys would be committed \
-             without being printed",
+            "--key, --key-prefix and --filter cannot be used while committing offsets: other records \
+             would be committed without being printed",
         )
         .hint("add --no-commit, or leave out --group-id and --consumer-id"));
     }
@@ -150,6 +194,10 @@ pub(crate) async fn run(args: SubscribeArgs) -> Result<(), Failure> {
         return Ok(());
     }
     let client = args.connection.lasting_client(RETRY_DEADLINE).await?;
+    if is_selector {
+        return topics::run(&client, &args).await;
+    }
+
     // Install signal handlers. Without them, a signal would terminate the process before the
     // offsets of the last printed records are committed.
     let stopped = stop_signal();
@@ -159,7 +207,7 @@ pub(crate) async fn run(args: SubscribeArgs) -> Result<(), Failure> {
         // polled first and completed immediately, the handlers would not be installed yet.
         biased;
         _ = &mut stopped => return Err(Failure::interrupted("interrupted before anything could be read")),
-        consumer = join(&client, config_of(&args)) => consumer?,
+        consumer = join(&client, config_of(&args), args.record_filter()) => consumer?,
     };
     let forms = (args.format == Some(Format::Json)).then(|| Forms::new(&client, &args.topic));
     let mut session = Session::new(consumer, forms, &args);
@@ -209,12 +257,22 @@ fn config_of(args: &SubscribeArgs) -> ConsumerConfig {
     }
 }
 
-/// Subscribes to the topic. Waits only a limited time for a broker to respond, because the address
-/// may be wrong.
-async fn join(client: &Client, config: ConsumerConfig) -> Result<Consumer, Failure> {
+async fn join(
+    client: &Client,
+    config: ConsumerConfig,
+    filter: Filter,
+) -> Result<Consumer, Failure> {
+    retry_at_start(|| client.filtered_consumer(config.clone(), filter.clone())).await
+}
+
+/// Subscribes. Waits only a limited time for a broker to respond, because the address may be wrong.
+async fn retry_at_start<T, F>(subscribe: impl Fn() -> F) -> Result<T, Failure>
+where
+    F: Future<Output = Result<T, ConsumeError>>,
+{
     let started = Instant::now();
     loop {
-        let reason = match client.consumer(config.clone()).await {
+        let reason = match subscribe().await {
             Ok(consumer) => return Ok(consumer),
             Err(ConsumeError::Call(
                 error @ (CallError::Unavailable { .. } | CallError::Unknown { .. }),
@@ -253,7 +311,7 @@ mod tests {
         let address = holder.local_addr().unwrap().to_string();
         drop(holder);
         let client = Client::new(&[address]).unwrap();
-        let failure = join(&client, ConsumerConfig::anonymous("t"))
+        let failure = join(&client, ConsumerConfig::anonymous("t"), Filter::default())
             .await
             .unwrap_err();
         assert_eq!(failure.report(), ExitCode::from(3));

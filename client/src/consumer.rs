@@ -13,16 +13,20 @@ mod in_flight;
 mod places;
 mod reader;
 mod start;
+mod topics;
 
 pub use batch::Batch;
 pub use config::{ConsumerConfig, Start};
 pub use error::ConsumeError;
+pub use topics::TopicsConsumer;
 
+use crate::filtering::{is_match, with_filter};
 use crate::transport::{Answer, CallError, Transport};
 use futures::future::join_all;
 use heartbeat::Heartbeat;
 use in_flight::{Done, InFlight};
 use places::{Beginning, Places};
+use pubsub_api::filter::Filter;
 use pubsub_api::ids::Offset;
 use pubsub_api::wire::client::{Committed, Polled, Subscribed, SubscribedPartition, Unsubscribed};
 use pubsub_api::wire::error::ProblemCode;
@@ -52,6 +56,10 @@ const REFUSALS_MIN: usize = 3;
 pub struct Consumer {
     transport: Transport,
     config: ConsumerConfig,
+    filter: Filter,
+    /// Since when the filter is applied here, because brokers refuse it. They do for a consumer
+    /// with an id, and if they are older than filters.
+    filters_since: Option<Instant>,
     reader: Reader,
     places: Places,
     /// The offset at which reading resumed, for each partition in which the group's committed
@@ -92,9 +100,13 @@ impl Consumer {
     pub(crate) async fn subscribe(
         transport: Transport,
         config: ConsumerConfig,
+        filter: Filter,
     ) -> Result<Self, ConsumeError> {
+        let has_id = config.group.is_some() || config.consumer.is_some();
         let mut consumer = Self {
             transport,
+            filters_since: (has_id && !filter.is_empty()).then(Instant::now),
+            filter,
             reader: Reader::of(&config)?,
             places: Places::new(&config),
             resumed: BTreeMap::new(),
@@ -234,7 +246,9 @@ impl Consumer {
                     let polled: Polled = answer.json()?;
                     self.refusals = 0;
                     self.missed.remove(&partition);
-                    if polled.records.is_empty() && asked_at.elapsed() < self.wait() / 2 {
+                    let has_scanned = !self.filter.is_empty() && polled.next_offset > from;
+                    let is_idle = polled.records.is_empty() && !has_scanned;
+                    if is_idle && asked_at.elapsed() < self.wait() / 2 {
                         // The poll returned no records long before its wait was over. That suggests
                         // that the broker is shutting down, so switch to another broker.
                         self.transport.pass_over(&answer.broker).await;
@@ -246,9 +260,19 @@ impl Consumer {
                 // first such error for each partition, and report the second.
                 Err(CallError::Unavailable { .. })
                     if asked_at < self.returned_at && self.missed.insert(partition) => {}
+                Err(error) if self.refuses_filter(&error, asked_at) => {
+                    self.filters_since.get_or_insert_with(Instant::now);
+                }
                 Err(error) => self.refused(error).await?,
             }
         }
+    }
+
+    /// Returns whether a poll may have been rejected because it had a filter.
+    fn refuses_filter(&self, error: &CallError, asked_at: Instant) -> bool {
+        let had_filter =
+            !self.filter.is_empty() && self.filters_since.is_none_or(|since| asked_at < since);
+        had_filter && error.problem_code() == Some(ProblemCode::ValidationFailed)
     }
 
     /// Commits the last record that [`Consumer::poll`] returned, in every partition where it is not
@@ -558,6 +582,10 @@ impl Consumer {
                 .query("timeout_ms", wait.as_millis())
                 .query_opt("prefer_replica", self.config.prefer_replica)
                 .patience(wait + ANSWER_SLACK);
+            let request = match self.filters_since {
+                None => with_filter(request, &self.filter),
+                Some(_) => request,
+            };
             self.in_flight
                 .poll(&self.transport, request, partition, from);
         }
@@ -566,6 +594,11 @@ impl Consumer {
     fn take(&mut self, partition: u32, mut polled: Polled, answer: &Answer) -> Batch {
         let records = std::mem::take(&mut polled.records);
         polled.records = self.places.hand_out(partition, records, polled.next_offset);
+        if self.filters_since.is_some() {
+            polled
+                .records
+                .retain(|record| is_match(&self.filter, record));
+        }
         polled.next_offset = self.places.next(partition);
         Batch::of(partition, polled, answer)
     }

@@ -35,6 +35,7 @@ pub mod credentials;
 mod delayed;
 mod deprecated;
 pub mod events;
+mod filtering;
 mod grants;
 mod jobs;
 pub mod leave;
@@ -56,12 +57,13 @@ mod transactions;
 pub mod transport;
 pub mod work;
 
-pub use pubsub_api::{ids, wire};
+pub use pubsub_api::{filter, ids, selector, wire};
 pub use serde_json::{self, Value, json};
 
 use admin::Admin;
 use brokers::InvalidBroker;
-use consumer::{ConsumeError, Consumer, ConsumerConfig};
+use consumer::{ConsumeError, Consumer, ConsumerConfig, TopicsConsumer};
+use filter::Filter;
 use log::PartitionLog;
 use producer::{BatchProducer, Producer, ProducerConfig};
 use pubsub_api::ids::InvalidName;
@@ -146,7 +148,47 @@ impl Client {
     /// # Cancel safety
     /// Dropping the future may leave a group membership behind until its session expires.
     pub async fn consumer(&self, config: ConsumerConfig) -> Result<Consumer, ConsumeError> {
-        Consumer::subscribe(self.transport.fork(), config).await
+        self.filtered_consumer(config, Filter::default()).await
+    }
+
+    /// Like [`Client::consumer`], but polls return only the records that match `filter`. A poll can
+    /// return early and empty, after a long run of other records.
+    ///
+    /// Brokers apply the filter for a consumer with neither a group nor a consumer id. Any other
+    /// consumer receives all records and drops the others itself, and its commits cover those too.
+    ///
+    /// # Errors
+    /// See [`ConsumeError`].
+    ///
+    /// # Cancel safety
+    /// See [`Client::consumer`].
+    pub async fn filtered_consumer(
+        &self,
+        config: ConsumerConfig,
+        filter: Filter,
+    ) -> Result<Consumer, ConsumeError> {
+        Consumer::subscribe(self.transport.fork(), config, filter).await
+    }
+
+    /// Subscribes to all topics that match [`ConsumerConfig::topic`], which is a comma-separated
+    /// list of names and patterns, such as `urgent,orders.*`.
+    ///
+    /// [`ConsumerConfig::start`] applies to the topics that match at first, in partitions without a
+    /// committed offset. Later topics are read from their start. A consumer with a group or an id
+    /// always commits its start, and always waits as a standby.
+    ///
+    /// # Errors
+    /// See [`ConsumeError`]. Brokers reject `partitions`, a start at an offset, and a filter that is
+    /// not empty together with a group or a consumer id.
+    ///
+    /// # Cancel safety
+    /// See [`Client::consumer`].
+    pub async fn topics_consumer(
+        &self,
+        config: ConsumerConfig,
+        filter: Filter,
+    ) -> Result<TopicsConsumer, ConsumeError> {
+        TopicsConsumer::subscribe(self.transport.fork(), config, filter).await
     }
 
     /// Consumes a topic as a group's work queue, and calls `handler` for each record. Runs forever,

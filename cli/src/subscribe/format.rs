@@ -33,6 +33,8 @@ pub(crate) enum Format {
 /// needs to publish an exact copy.
 #[derive(Serialize)]
 struct Exact<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    topic: Option<&'a str>,
     #[serde(flatten)]
     record: &'a ReadRecord,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -80,9 +82,33 @@ impl Printer {
         kafka: Option<&KafkaForm>,
         replica: Option<BrokerId>,
     ) -> Result<(), Error> {
+        self.write(out, None, record, kafka, replica)
+    }
+
+    /// Prints the name of a record's topic and the record, followed by a newline.
+    pub(super) fn print_with_topic(
+        &mut self,
+        out: &mut impl Write,
+        topic: &str,
+        record: &ReadRecord,
+    ) -> Result<(), Error> {
+        self.write(out, Some(topic), record, None, None)
+    }
+
+    fn write(
+        &mut self,
+        out: &mut impl Write,
+        topic: Option<&str>,
+        record: &ReadRecord,
+        kafka: Option<&KafkaForm>,
+        replica: Option<BrokerId>,
+    ) -> Result<(), Error> {
         let value = one_line(record.value.get());
         match self.format {
             Format::Value => {
+                if let Some(topic) = topic {
+                    write!(out, "{topic}\t")?;
+                }
                 out.write_all(&self.value_bytes(record))?;
                 out.write_all(b"\n")
             }
@@ -93,6 +119,7 @@ impl Printer {
                 let is_changed =
                     value != record.value.get() && !kafka.is_some_and(|form| form.text);
                 let exact = Exact {
+                    topic,
                     record,
                     kafka,
                     value_text: is_changed.then(|| record.value.get()),
@@ -102,11 +129,17 @@ impl Printer {
             Format::Table => {
                 if !self.headed {
                     self.headed = true;
+                    if topic.is_some() {
+                        write!(out, "{:<24} ", "TOPIC")?;
+                    }
                     writeln!(
                         out,
                         "{:>4} {:>10}  {:<19}  {:<16}  VALUE",
                         "PART", "OFFSET", "TIME", "KEY"
                     )?;
+                }
+                if let Some(topic) = topic {
+                    write!(out, "{topic:<24} ")?;
                 }
                 let key = record.key.as_deref().map_or("-".into(), escaped);
                 let time = self.time(record.ts_ms);
@@ -123,9 +156,10 @@ impl Printer {
                     .map_or("None".to_owned(), |key| format!("'{}'", escaped(key)));
                 let time = self.time(record.ts_ms);
                 let headers = one_line(record.headers.get());
+                let topic = topic.map_or_else(String::new, |topic| format!(" topic={topic}"));
                 write!(
                     out,
-                    "[{time}] offset={} key={key} headers={headers} value={value}",
+                    "[{time}]{topic} offset={} key={key} headers={headers} value={value}",
                     record.offset
                 )?;
                 match replica {

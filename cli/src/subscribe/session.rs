@@ -18,16 +18,16 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The commit interval while records are streaming. Each commit costs a replication round trip.
-const COMMIT_EVERY: Duration = Duration::from_millis(250);
+pub(super) const COMMIT_EVERY: Duration = Duration::from_millis(250);
 /// Stop waiting for the reader of a pipe once it has read nothing for this long. The reader may be
 /// waiting for this process to exit.
-const READER_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const READER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait after a signal for the output pipe to be emptied. Also how long the pipe's
 /// reader may stall after the last record before the user is notified.
-const READER_BRIEF_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const READER_BRIEF_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest interval between checks of the pipe. The pipe must be polled, because no event
 /// reports that it has become empty.
-const PIPE_CHECK_MAX: Duration = Duration::from_millis(50);
+pub(super) const PIPE_CHECK_MAX: Duration = Duration::from_millis(50);
 
 /// The state of one run, which reads, prints and commits records.
 pub(super) struct Session<'a> {
@@ -138,14 +138,7 @@ impl<'a> Session<'a> {
                 let _ = self.commit().await;
             }
         }
-        match self.sink.pending() {
-            0 => Ok(()),
-            count => Err(Failure::local(format!(
-                "the program that receives this command's output did not read {count} record(s), \
-                 so their offsets were not committed"
-            ))
-            .hint("read the output while this command runs, or write it to a file")),
-        }
+        undelivered(self.sink.pending())
     }
 
     /// Waits until the pipe is empty, its reader is gone, or the reader has stalled.
@@ -240,12 +233,11 @@ impl<'a> Session<'a> {
             self.check_start(offset, &ends)?;
         }
         for (partition, end) in ends {
-            // With `--key`, do not seek: the newest records with that key may be anywhere in the
-            // log.
+            // With a filter, do not seek: the newest matching records may be anywhere in the log.
             if let Some(count) = self
                 .args
                 .last
-                .filter(|_| self.newest.is_some() && self.args.key.is_none())
+                .filter(|_| self.newest.is_some() && self.args.record_filter().is_empty())
             {
                 self.consumer
                     .seek(partition, end.saturating_sub(count.into()));
@@ -331,10 +323,6 @@ impl<'a> Session<'a> {
             .records
             .into_iter()
             .filter(|record| wanted(record.offset, record.partition))
-            .filter(|record| {
-                self.args.key.is_none()
-                    || (record.key == self.args.key && record.key_encoding.is_none())
-            })
             .map(|record| (replica, record))
             .collect();
         if let Some(mut newest) = self.newest.take() {
@@ -392,24 +380,9 @@ impl<'a> Session<'a> {
         self.reader_is_gone || is_closed()
     }
 
-    /// Returns the command's result after the user has interrupted it. The interruption is a
-    /// failure only if `--max` or `--until-end` was given.
+    /// Returns the command's result after the user has interrupted it.
     pub(super) fn interrupted(&self) -> Result<(), Failure> {
-        match self.args.max {
-            Some(max) => {
-                let missing = self.left;
-                Err(Failure::interrupted(format!(
-                    "interrupted; {missing} of {max} records were not printed"
-                )))
-            }
-            None if self.args.until_end => Err(Failure::interrupted(
-                "interrupted before the end of the topic",
-            )),
-            None => {
-                self.info("stopping consumer");
-                Ok(())
-            }
-        }
+        self.args.interrupted(self.left)
     }
 
     /// Commits the printed records and leaves the group, so that the next consumer need not wait
@@ -478,9 +451,22 @@ impl<'a> Session<'a> {
     }
 }
 
+/// Fails if `count` records are still in the output pipe at the end of a run.
+pub(super) fn undelivered(count: usize) -> Result<(), Failure> {
+    if count == 0 {
+        return Ok(());
+    }
+
+    Err(Failure::local(format!(
+        "the program that receives this command's output did not read {count} record(s), \
+         so their offsets were not committed"
+    ))
+    .hint("read the output while this command runs, or write it to a file"))
+}
+
 /// Returns whether a poll that failed with this error should be retried. A poll with an unknown
 /// outcome is retried too. It may have joined the group, but joining is idempotent.
-fn passes(error: &ConsumeError) -> bool {
+pub(super) fn passes(error: &ConsumeError) -> bool {
     matches!(
         error,
         ConsumeError::Busy

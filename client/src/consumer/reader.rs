@@ -2,10 +2,11 @@
 
 use super::ConsumerConfig;
 use crate::transport::Request;
-use pubsub_api::ids::{ConsumerId, GroupId, InvalidName};
+use pubsub_api::ids::{ConsumerId, GroupId, InvalidName, Offset};
 use pubsub_api::wire::client::{
     CommitRequest, SubscribeRequest, Subscribed, SubscribedPartition, UnsubscribeRequest,
 };
+use pubsub_api::wire::selected::{SelectedTopic, SubscribeTopics, TopicCommit, UnsubscribeTopics};
 use reqwest::Method;
 
 /// The maximum number of characters of the host name in a generated consumer id.
@@ -14,6 +15,7 @@ const HOST_CHARS_MAX: usize = 64;
 /// A consumer's identity, as brokers know it.
 #[derive(Clone, Debug)]
 pub(super) struct Reader {
+    /// The topic, or the selector of a consumer of several topics.
     topic: String,
     group: Option<GroupId>,
     consumer: Option<ConsumerId>,
@@ -130,6 +132,59 @@ impl Reader {
             consumer_id: self.consumer.clone()?,
             member_epoch: self.member_epoch,
         };
+        Some(Request::new(Method::POST, "/unsubscribe").json(&body))
+    }
+
+    /// Returns whether brokers store this reader's offsets when it reads several topics.
+    pub(super) fn has_offsets(&self) -> bool {
+        self.consumer.is_some()
+    }
+
+    /// Builds the request that takes over the consumer id in all topics of the selector or, for a
+    /// member, only renews its sessions. Returns `None` if there is no group.
+    pub(super) fn topics_subscription(&self) -> Option<Request> {
+        let topics = self.topic.as_str();
+        let mut body = SubscribeTopics::new(topics, self.group.clone()?, self.consumer.clone()?);
+        body.member_epoch = self.member_epoch;
+        body.instance.clone_from(&self.instance);
+        Some(Request::new(Method::POST, "/subscribe").json(&body))
+    }
+
+    /// Builds the request that polls all topics of the selector.
+    pub(super) fn topics_poll(&self) -> Request {
+        Request::get("/poll")
+            .query("topics", &self.topic)
+            .query_opt("group_id", self.group.as_ref())
+            .query_opt("consumer_id", self.consumer.as_ref())
+            .query_opt("instance", self.instance.as_ref())
+    }
+
+    /// Builds the request that commits a record which was returned together with `topic`.
+    pub(super) fn topic_commit(
+        &self,
+        topic: &SelectedTopic,
+        partition: u32,
+        offset: Offset,
+    ) -> Request {
+        let commit = CommitRequest {
+            topic: topic.topic.clone(),
+            partition: Some(partition),
+            offset: None,
+            next_offset: Some(offset + 1),
+            group_id: self.group.clone(),
+            consumer_id: self.consumer.clone(),
+            member_epoch: self.group.as_ref().map(|_| topic.member_epoch),
+            instance: self.instance.clone(),
+        };
+        Request::new(Method::POST, "/commit").json(&TopicCommit::new(topic.topic_id, commit))
+    }
+
+    /// Builds the request that leaves the group in all topics of the selector. Returns `None` if
+    /// there is no group.
+    pub(super) fn topics_unsubscription(&self) -> Option<Request> {
+        let topics = self.topic.as_str();
+        let mut body = UnsubscribeTopics::new(topics, self.group.clone()?, self.consumer.clone()?);
+        body.member_epoch = self.member_epoch;
         Some(Request::new(Method::POST, "/unsubscribe").json(&body))
     }
 }
