@@ -14,6 +14,7 @@ mod queue;
 pub mod records;
 pub mod redrive;
 pub mod requests;
+pub mod selectors;
 mod session;
 pub mod stream;
 pub mod transactions;
@@ -22,6 +23,7 @@ pub mod work;
 pub use crate::ids::Reader;
 use crate::ids::{ConsumerId, GroupId, TopicId};
 use crate::record::transaction::Marker;
+use crate::selector::Selector;
 use kafka::{Annotation, MemberDetails, Operation, Outcome, Profile, Summary};
 use serde::{Deserialize, Serialize};
 use transactions::{InTransaction, TransactionError, TransactionalId};
@@ -183,6 +185,12 @@ pub enum GroupRequest {
         /// The group or standalone consumer, and its progress as saved in the backup.
         progress: crate::backup::Progress,
     },
+    /// A request about a list of topic names and patterns. Requires `Feature::Selectors`.
+    Selector {
+        reader: Reader,
+        selector: Selector,
+        operation: selectors::Operation,
+    },
     /// A request from a Kafka client. Requires `Feature::KafkaGroups`.
     Kafka {
         group: GroupId,
@@ -216,6 +224,9 @@ impl GroupRequest {
             | Self::Import { .. }
             | Self::Reset { .. } => true,
             Self::Jobs { operation, .. } => operation.is_write(),
+            Self::Selector { operation, .. } => {
+                matches!(operation, selectors::Operation::Configure(_))
+            }
             Self::Kafka { operation, .. } => {
                 matches!(operation, Operation::Leave(_) | Operation::DeleteOffsets(_))
             }
@@ -239,6 +250,7 @@ impl GroupRequest {
             Self::Commit(commit) => commit.reader.group(),
             Self::Import { progress, .. } => progress.group_id.as_ref(),
             Self::Work(request) => Some(&request.group),
+            Self::Selector { reader, .. } => reader.group(),
             Self::Redrive { .. } | Self::Purged { .. } => None,
             Self::Jobs {
                 group, operation, ..
@@ -285,6 +297,8 @@ pub enum GroupReply {
     /// The response to `Redrive`. A rejected `Import` also gets this response, if the backup lists
     /// more offset ranges of redriven dead letters than the coordinator can track.
     Redrive { outcome: redrive::Outcome },
+    /// The response to `Selector`.
+    Selector { outcome: selectors::Outcome },
     /// The response to `Transaction`.
     Transaction { outcome: transactions::Outcome },
     /// The response to `ListTransactions`.
@@ -399,6 +413,9 @@ pub struct GroupDescription {
     /// transaction that has not completed yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pending: Vec<(TopicId, u32)>,
+    /// The stored selectors with their default settings, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub selectors: Vec<(Selector, SettingsChange)>,
 }
 
 /// One member of a group.

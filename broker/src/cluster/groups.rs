@@ -324,6 +324,7 @@ fn reader_of(request: &GroupRequest) -> Reader {
         | GroupRequest::Configure { group, .. }
         | GroupRequest::Jobs { group, .. }
         | GroupRequest::Reset { group, .. } => Reader::Group(group.clone()),
+        GroupRequest::Selector { reader, .. } => reader.clone(),
         GroupRequest::Work(request) => Reader::Group(request.group.clone()),
         GroupRequest::Redrive { ledger, .. } => Reader::Group(ledger.group.clone()),
         GroupRequest::Import { progress, .. } => progress.reader(),

@@ -25,7 +25,7 @@ pub(crate) struct AckResponse {
     warnings: Vec<String>,
 }
 
-/// Takes records from a work queue, and optionally acknowledges earlier ones.
+/// Takes records from one or several work queues, and optionally acknowledges earlier ones.
 #[utoipa::path(
     post, path = "/take", tag = "work", request_body = TakeBody,
     responses(

@@ -3,6 +3,7 @@
 mod dead_letter_retention;
 mod jobs;
 pub(crate) mod open;
+mod selected;
 pub(crate) mod settings;
 
 use crate::service::Service;
@@ -19,7 +20,7 @@ use pubsub_core::group::requests;
 use pubsub_core::group::work::{
     Receipt, Take, Verdicts, WaitingFor, WorkRequest, Worked, warnings,
 };
-use pubsub_core::ids::{ConsumerId, GroupId, TopicName};
+use pubsub_core::ids::{ConsumerId, GroupId};
 use pubsub_core::limits::{
     POLL_RECORDS_MAX, POLL_TIMEOUT_MS_MAX, POLL_WAIT_MS_MAX, WORK_DELAY_MS_MAX, WORK_OPEN_MAX,
     WORK_REASON_BYTES_MAX, WORK_WAIT_MS_MAX,
@@ -47,12 +48,16 @@ const REAUTHORIZE_MS: u64 = 2_000;
 
 /// The result of a worker's request to take jobs.
 pub(crate) struct Delivery {
-    pub(crate) topic: TopicName,
+    /// The topic of the jobs, or the selector that found none.
+    pub(crate) topic: String,
     pub(crate) jobs: Vec<Job>,
     /// The coordinator's response, with the receipts of the jobs, the rejected receipts and the
     /// acknowledgement timeout.
     pub(crate) worked: Worked,
     pub(crate) lease: Lease,
+    /// Whether the request had a selector instead of one topic.
+    pub(crate) is_selected: bool,
+    pub(crate) warnings: Vec<String>,
 }
 
 /// Applies acknowledgements, then waits for jobs.
@@ -61,15 +66,26 @@ pub(crate) async fn take(
     cx: &Context,
     mut request: TakeBody,
 ) -> ServiceResult<Delivery> {
+    if let Some(selector) = request.topics.take() {
+        // Boxed, so that it does not enlarge the future of every take from one topic.
+        return Box::pin(selected::take(service, cx, request, selector)).await;
+    }
+    if request.topic.is_empty() {
+        let msg = "this field is required";
+        return Err(ServiceError::field("missing", &["body", "topic"], msg));
+    }
+    if request.priority {
+        let msg = "this field requires topics";
+        return Err(ServiceError::field(
+            "value_error",
+            &["body", "priority"],
+            msg,
+        ));
+    }
     cx.may_consume(&request.topic, Some(&request.group_id))?;
 
     let verdicts = parse_verdicts(&request.take_outcomes())?;
-    let records_max = within(
-        "max_records",
-        request.max_records.map(u64::from),
-        1..=POLL_RECORDS_MAX.into(),
-    )?;
-    let timeout_ms = within("timeout_ms", request.timeout_ms, 0..=POLL_TIMEOUT_MS_MAX)?;
+    let (records_max, wait) = count_and_wait(&request)?;
 
     let topic = match service.user_topic(cx, &request.topic).await {
         Err(error) if error.code() == ProblemCode::TopicNotFound => {
@@ -83,11 +99,6 @@ pub(crate) async fn take(
         service.request_queue_history();
     }
 
-    let wait = Duration::from_millis(
-        timeout_ms
-            .unwrap_or(TIMEOUT_MS_DEFAULT)
-            .min(POLL_WAIT_MS_MAX),
-    );
     let deadline = Instant::now() + wait;
 
     // If the read rate quota is exceeded, apply the acknowledgements immediately and return no
@@ -107,10 +118,12 @@ pub(crate) async fn take(
             ..worked
         };
         return Ok(Delivery {
-            topic: topic.name,
+            topic: topic.name.to_string(),
             jobs: vec![],
             worked,
             lease: Lease::default(),
+            is_selected: false,
+            warnings: vec![],
         });
     }
 
@@ -124,7 +137,7 @@ pub(crate) async fn take(
         cx: cx.clone(),
         group: request.group_id,
         consumer: request.consumer_id,
-        records_max: records_max.map_or(1, |count| u32::try_from(count).unwrap_or(u32::MAX)),
+        records_max,
         deadline,
     };
     // Run in a separate task that continues if the client disconnects, because jobs already
@@ -132,6 +145,24 @@ pub(crate) async fn take(
     let (respond, response) = oneshot::channel();
     tokio::spawn(taking.run(verdicts, respond));
     response.await.unwrap_or_else(|_| Err(no_result()))
+}
+
+/// Returns how many jobs a take may return, and how long it may wait for the first.
+fn count_and_wait(request: &TakeBody) -> ServiceResult<(u32, Duration)> {
+    within(
+        "max_records",
+        request.max_records.map(u64::from),
+        1..=POLL_RECORDS_MAX.into(),
+    )?;
+    let timeout_ms = within("timeout_ms", request.timeout_ms, 0..=POLL_TIMEOUT_MS_MAX)?;
+
+    let wait_ms = timeout_ms
+        .unwrap_or(TIMEOUT_MS_DEFAULT)
+        .min(POLL_WAIT_MS_MAX);
+    Ok((
+        request.max_records.unwrap_or(1),
+        Duration::from_millis(wait_ms),
+    ))
 }
 
 /// Applies acknowledgements. Returns the response, and warnings about the request.
@@ -339,7 +370,7 @@ impl Taking {
             let verdicts = std::mem::take(&mut verdicts);
             let take = Take {
                 records_max: self.records_max,
-                wait_ms: self.next_wait_ms(),
+                wait_ms: next_wait_ms(&self.cx, self.deadline),
             };
             let mut worked = self
                 .service
@@ -351,19 +382,8 @@ impl Taking {
                 jobs,
                 undelivered,
                 lease,
-            } = jobs::read(self, &worked.taken).await;
-
-            // The worker may have lost its grant while it waited.
-            let allowed = self
-                .cx
-                .may_consume(self.topic.name.as_str(), Some(&self.group));
-            if let Err(revoked) = allowed {
-                self.release(receipts_of(&worked)).await;
-                return Err(revoked);
-            }
-
+            } = self.read(&worked).await?;
             let has_unread = !undelivered.back.is_empty();
-            self.report(undelivered).await;
 
             if jobs.is_empty() {
                 let is_over = Instant::now() >= self.deadline
@@ -382,24 +402,31 @@ impl Taking {
             }
 
             return Ok(Delivery {
-                topic: self.topic.name.clone(),
+                topic: self.topic.name.to_string(),
                 jobs,
                 worked: Worked { refused, ..worked },
                 lease,
+                is_selected: false,
+                warnings: vec![],
             });
         }
     }
 
-    /// Returns how long the next request to the coordinator may wait for jobs.
-    fn next_wait_ms(&self) -> u64 {
-        let wait_ms_max = if self.cx.principal.identity().is_some() {
-            REAUTHORIZE_MS
-        } else {
-            WORK_WAIT_MS_MAX
-        };
-        let remaining = self.deadline.saturating_duration_since(Instant::now());
-        let remaining_ms = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
-        remaining_ms.min(wait_ms_max)
+    /// Reads the records of reserved jobs, and reports the jobs that cannot be delivered to the
+    /// coordinator. Fails if the worker has lost its grant while it waited.
+    async fn read(&self, worked: &Worked) -> ServiceResult<ReadJobs> {
+        let read = jobs::read(self, &worked.taken).await;
+
+        let allowed = self
+            .cx
+            .may_consume(self.topic.name.as_str(), Some(&self.group));
+        if let Err(revoked) = allowed {
+            self.release(receipts_of(worked)).await;
+            return Err(revoked);
+        }
+
+        self.report(read.undelivered.clone()).await;
+        Ok(read)
     }
 
     /// Returns reserved jobs to the queue, without counting an attempt.
@@ -424,6 +451,18 @@ impl Taking {
                 returned to the queue; they will be redelivered after their timeout");
         }
     }
+}
+
+/// Returns how long the next request to the coordinator may wait for jobs.
+fn next_wait_ms(cx: &Context, deadline: Instant) -> u64 {
+    let wait_ms_max = if cx.principal.identity().is_some() {
+        REAUTHORIZE_MS
+    } else {
+        WORK_WAIT_MS_MAX
+    };
+    let remaining = deadline.saturating_duration_since(Instant::now());
+    let remaining_ms = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
+    remaining_ms.min(wait_ms_max)
 }
 
 fn receipts_of(worked: &Worked) -> Vec<Receipt> {

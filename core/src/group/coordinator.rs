@@ -8,11 +8,13 @@
 //! | `positions::Positions` | committed offsets |
 //! | `pending::PendingOffsets` | offsets that wait for a transaction's marker |
 //! | `work::Work` | work queues, their settings and their waiting workers |
+//! | `selectors::Selectors` | stored topic names and patterns, with their default settings |
 //! | `redrive::Ledgers` | the dead letters that have been redriven |
 //! | `transactions::Transactions` | transactional ids |
 //! | `expiry::Expiry` | how long groups have been idle |
 //!
-//! `dispatch` passes each request to its machine, and has the rules that span machines.
+//! `dispatch` passes each request to its machine, and has the rules that span machines. `patterns`
+//! does the same for requests about a selector.
 //!
 //! Each decision is applied in memory immediately and appended to the log. One append is in flight
 //! at a time, and requests that arrive in the meantime go into the next append. A response is held
@@ -31,11 +33,13 @@ mod compaction;
 mod dispatch;
 mod expiry;
 mod members;
+mod patterns;
 mod pending;
 mod places;
 mod redrive;
 mod replay;
 mod round;
+mod selectors;
 mod transactions;
 mod usage;
 mod work;
@@ -59,6 +63,7 @@ use pending::PendingOffsets;
 pub use places::{Places, Standing};
 use redrive::Ledgers;
 use round::{HeldReply, Round};
+use selectors::Selectors;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use transactions::Transactions;
@@ -175,6 +180,7 @@ pub struct Groups {
     positions: Positions,
     pending: PendingOffsets,
     work: Work,
+    selectors: Selectors,
     redrives: Ledgers,
     transactions: Transactions,
     expiry: Expiry,
@@ -445,7 +451,12 @@ impl Groups {
         // lost. Also, if the queue belonged to a `Subscription` resource, the operator would
         // recreate it. The new queue would then start again from the topic's first record.
         let mut idle = self.positions.groups();
-        idle.retain(|group| !self.members.has_members(group) && !self.work.has_group(group));
+        idle.extend(self.selectors.groups().cloned());
+        idle.retain(|group| {
+            !self.members.has_members(group)
+                && !self.work.has_group(group)
+                && self.selectors.defaults_of(group).is_empty()
+        });
         let expired = self.expiry.count_step(now, idle, &mut self.next);
 
         let is_expired = |group: &GroupId| expired.contains(group);
@@ -455,6 +466,9 @@ impl Groups {
         self.next.records.extend(offsets);
         let ledgers = self.redrives.forget(|id| is_expired(&id.group));
         self.next.records.extend(ledgers);
+        for group in &expired {
+            self.next.records.extend(self.selectors.forget(group));
+        }
         self.next.expired.extend(expired);
     }
 

@@ -9,6 +9,7 @@
 //! - `barrier`: no content.
 //! - `q/<group>/<topic id>/<partition>`: changes to a work queue.
 //! - `s/<group>/<topic id>`: the settings of a work queue.
+//! - `w/[<reader>,"<selector>"]`: a selector's first matches and default settings.
 //! - `i/<group>`: how long a group has been idle.
 //! - `r/<group>`: the generation of a group whose members assign the work themselves.
 //! - `m/["<group>","<member>"]`: one member of such a group.
@@ -31,6 +32,7 @@ use super::transactions::TransactionalId;
 use super::work::Settings;
 use crate::ids::{ConsumerId, GroupId, TopicId};
 use crate::record::transaction::TransactionNumber;
+use crate::selector::Selector;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -86,6 +88,7 @@ pub(super) enum Key {
     /// The work queue of one partition.
     Queue(GroupId, TopicId, u32),
     Settings(GroupId, TopicId),
+    Selector(Reader, Selector),
     Redrive(LedgerId),
     IdleTime(GroupId),
     /// A Kafka group in which one of the members, rather than the coordinator, computes the
@@ -134,6 +137,11 @@ impl Key {
                 return serde_json::from_str(rest)
                     .ok()
                     .map(|(group, member)| Self::Member(group, member));
+            }
+            "w" => {
+                return serde_json::from_str(rest)
+                    .ok()
+                    .map(|(reader, selector)| Self::Selector(reader, selector));
             }
             "d" => return serde_json::from_str(rest).ok().map(Self::Redrive),
             "e" => {
@@ -283,6 +291,19 @@ pub(super) fn of_settings(group: &GroupId, topic: TopicId, settings: Option<&Set
     )
 }
 
+/// Returns the record of a reader's selector, or its tombstone if `stored` is `None`.
+pub(super) fn of_selector(
+    reader: &Reader,
+    selector: &Selector,
+    stored: Option<&impl Serialize>,
+) -> Record {
+    let key = format!("w/{}", serde_json::json!([reader, selector]));
+    (
+        key.into_bytes(),
+        stored.map(|stored| serde_json::to_vec(stored).expect("plain data")),
+    )
+}
+
 /// Returns the record of a change to a redrive ledger, which tracks the dead letters that have been
 /// redriven. If `change` is `None`, returns the tombstone that deletes the ledger.
 pub(super) fn of_redrive(id: &LedgerId, change: Option<&Change>) -> Record {
@@ -339,6 +360,9 @@ mod tests {
                 1 => Reader::Consumer(ConsumerId::try_from(name.clone()).unwrap()),
                 _ => Reader::Anonymous,
             };
+            let selector: Selector = "urgent,orders.*".parse().unwrap();
+            let key = of_selector(&reader, &selector, None::<&()>).0;
+            prop_assert_eq!(Key::parse(&key), Some(Key::Selector(reader.clone(), selector)));
             let position = Position(reader, TopicId(Uuid::from_u128(topic)), partition);
             prop_assert_eq!(Key::parse(&of_pending(&(position.clone(), 7), None).0), Some(Key::Pending(position.clone(), 7)));
             prop_assert_eq!(Key::parse(&of_position(&position, None).0), Some(Key::Position(position)));

@@ -9,6 +9,7 @@ use super::kafka::{
     self, Assigned, Generation, Heartbeat, Opaque, Partitions, Share, Subscription,
 };
 use super::redrive::{self, Discards, Excluded, Intent, LedgerId, Marks, Plan, TooManyRanges};
+use super::selectors;
 use super::transactions::{self, Description, Participants, TransactionalId};
 use super::work::jobs::{Cancellation, JobId, JobOperation, JobStanding, JobState};
 use super::work::{SettingsChange, WorkRequest, Worked};
@@ -17,8 +18,9 @@ use super::{
     Joined, Listed,
 };
 use crate::backup::Progress;
-use crate::ids::{ConsumerId, GroupId, Offset, TopicId};
+use crate::ids::{ConsumerId, GroupId, Offset, Reader, TopicId};
 use crate::record::transaction::{Marker, ProducerEpoch, TransactionNumber};
+use crate::selector::Selector;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use uuid::Uuid;
@@ -191,6 +193,23 @@ pub fn configure(group: GroupId, topic: TopicId, change: SettingsChange) -> Requ
         change,
     };
     Request::new(request, done)
+}
+
+/// Takes jobs from the topics of a selector, changes its settings, or stores it.
+pub fn selector(
+    reader: Reader,
+    selector: Selector,
+    operation: selectors::Operation,
+) -> Request<selectors::Outcome> {
+    let request = GroupRequest::Selector {
+        reader,
+        selector,
+        operation,
+    };
+    Request::new(request, |reply| match reply {
+        GroupReply::Selector { outcome } => Some(outcome),
+        _ => None,
+    })
 }
 
 /// Returns one page of a work queue's open jobs, which have been delivered and are not finished.

@@ -292,6 +292,9 @@ pub enum Purpose {
     /// To find new jobs. The number identifies the scan and changes whenever the scan restarts, so
     /// that the coordinator can ignore results of an earlier scan.
     Scan(u64),
+    /// To find where the partition ends, before a worker gets the jobs of a later topic. Checks are
+    /// numbered in the order in which they begin.
+    Check(u64),
     /// To check that the records of failed jobs are still in the partition's log.
     #[default]
     Probe,

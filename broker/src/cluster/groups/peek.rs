@@ -8,6 +8,7 @@ use crate::peer::patience::while_responsible;
 use crate::store::Store;
 use bytes::Bytes;
 use pubsub_core::control::image::Image;
+use pubsub_core::filter::conditions_hold;
 use pubsub_core::group::work::dead_letters::{
     GROUP_HEADER, has_valid_mark, is_for_another_group, original_offset,
 };
@@ -186,7 +187,7 @@ fn scan(batches: &[Batch], offsets: Range<Offset>, peek: &Peek, topic: &TopicNam
                 && is_for_another_group(&headers, valid_mark, topic, sources, group)
             {
                 extend(&mut found.skipped_dead_letters, record.offset);
-            } else if fits(&record, &headers, &peek.filter) {
+            } else if conditions_hold(&peek.filter, record.key, &headers) {
                 found
                     .records
                     .push((record.offset, record.key.map(hash_of_key)));
@@ -224,17 +225,6 @@ fn headers(record: &Record<'_>, filter: &[Condition]) -> Map<String, Value> {
     } else {
         Map::new()
     }
-}
-
-fn fits(record: &Record<'_>, headers: &Map<String, Value>, filter: &[Condition]) -> bool {
-    filter.iter().all(|condition| match &condition.header {
-        None => condition.fits(record.key),
-        Some(name) => match headers.get(name) {
-            Some(Value::String(text)) => condition.fits(Some(text.as_bytes())),
-            Some(other) => condition.fits(Some(other.to_string().as_bytes())),
-            None => false,
-        },
-    })
 }
 
 #[cfg(test)]

@@ -5,7 +5,8 @@ use crate::service::queue::{Delivery, Job};
 use pubsub_core::group::work::Receipt;
 use pubsub_core::ids::BrokerId;
 
-fn write(out: &mut Vec<u8>, job: &Job) {
+/// Writes one job, which names its `topic` if that is given.
+fn write(out: &mut Vec<u8>, job: &Job, topic: Option<&str>) {
     let Job {
         receipt, attempt, ..
     } = *job;
@@ -13,6 +14,10 @@ fn write(out: &mut Vec<u8>, job: &Job) {
     write_value(out, receipt.to_string());
     out.extend_from_slice(b",\"attempt\":");
     write_value(out, attempt);
+    if let Some(topic) = topic {
+        out.extend_from_slice(b",\"topic\":");
+        write_value(out, topic);
+    }
     let start = out.len();
     write_record(out, receipt.partition, &job.record(), Layout::Document);
     // Replace the record's opening brace with a comma, so that its fields continue this object.
@@ -26,6 +31,8 @@ pub(super) fn answer(
         topic,
         jobs,
         worked,
+        is_selected,
+        warnings,
         ..
     }: &Delivery,
 ) -> Vec<u8> {
@@ -37,7 +44,7 @@ pub(super) fn answer(
         if index > 0 {
             out.push(b',');
         }
-        write(&mut out, job);
+        write(&mut out, job, is_selected.then_some(topic.as_str()));
     }
     out.extend_from_slice(b"],\"ack_wait_ms\":");
     write_value(&mut out, worked.ack_wait_ms);
@@ -56,6 +63,10 @@ pub(super) fn answer(
     if let Some(blocked) = &worked.blocked {
         out.extend_from_slice(b",\"blocked\":");
         write_value(&mut out, blocked);
+    }
+    if !warnings.is_empty() {
+        out.extend_from_slice(b",\"warnings\":");
+        write_value(&mut out, warnings);
     }
     out.extend_from_slice(b",\"replica_id\":");
     write_value(&mut out, me.0);

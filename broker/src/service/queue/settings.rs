@@ -1,5 +1,7 @@
 //! The settings of a group's queue on a topic.
 
+mod defaults;
+
 use super::dead_letter_retention::RetentionChange;
 use super::{no_result, within};
 use crate::service::Service;
@@ -13,16 +15,17 @@ use pubsub_core::feature::Feature;
 use pubsub_core::group::requests;
 use pubsub_core::group::work::warnings::{self, Before};
 use pubsub_core::group::work::{Begin, Condition, DeadLetters, SettingsChange};
-use pubsub_core::ids::{GroupId, TopicName};
+use pubsub_core::ids::{GroupId, Offset, TopicName};
 use pubsub_core::limits::{
     WORK_ACK_WAIT_MS, WORK_ATTEMPTS_MAX, WORK_CONDITION_BYTES_MAX, WORK_CONDITIONS_MAX,
     WORK_DELAY_MS_MAX, WORK_RATE_LIMIT_MAX, WORK_RATE_PERIOD_MS_MAX,
 };
 use pubsub_core::peer::Start;
+use pubsub_core::selector::Selector;
 use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::work::{BeginAt, WorkSettings, WorkStatus};
 
-/// Changes a group's settings for a topic, and returns them with any warnings.
+/// Changes a group's settings for a topic or a selector, and returns them with any warnings.
 pub(crate) async fn configure(
     service: &Service,
     cx: &Context,
@@ -31,6 +34,10 @@ pub(crate) async fn configure(
 ) -> ServiceResult<WorkStatus> {
     let configuration = async {
         cx.may_manage_group(group.as_str())?;
+        if Selector::is_meant(&request.topic) || request.defaults_only {
+            return defaults::configure(service, cx, &group, &request).await;
+        }
+
         cx.may_use_topic(&request.topic)?;
         let mut change = change(&request)?;
         change.dead_letter_principal =
@@ -40,11 +47,7 @@ pub(crate) async fn configure(
         change.begin = match request.from {
             None => None,
             Some(BeginAt::Earliest) => Some(Begin::Earliest),
-            Some(BeginAt::Latest) => {
-                let ends = (0..topic.partitions())
-                    .map(|partition| service.find_offset(&topic, partition, Start::Latest));
-                Some(Begin::Ends(try_join_all(ends).await?))
-            }
+            Some(BeginAt::Latest) => Some(Begin::Ends(ends_of(service, &topic).await?)),
         };
 
         let retention = match request.dead_letter_retention_ms {
@@ -80,6 +83,13 @@ pub(crate) async fn configure(
     };
     cx.audit_if_forbidden("group.configure", group.as_str(), configuration)
         .await
+}
+
+/// Returns the end offset of each partition.
+async fn ends_of(service: &Service, topic: &Topic) -> ServiceResult<Vec<Offset>> {
+    let ends = (0..topic.partitions())
+        .map(|partition| service.find_offset(topic, partition, Start::Latest));
+    try_join_all(ends).await
 }
 
 /// Checks that every broker that can be the coordinator knows the requested settings.

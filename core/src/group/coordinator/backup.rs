@@ -7,8 +7,10 @@ use crate::backup::Progress;
 use crate::group::kafka::Annotation;
 use crate::group::records::{Finished, Position};
 use crate::group::redrive::TooManyRanges;
+use crate::group::selectors::SELECTORS_MAX;
 use crate::group::{GroupError, Reader};
 use crate::ids::{TopicId, TopicPartition};
+use std::collections::BTreeSet;
 
 impl Groups {
     /// Returns the committed offsets and work queue state of every reader (a group, or a consumer
@@ -34,7 +36,15 @@ impl Groups {
                         .export(now, &QueueId::new(group, *topic), &mut progress);
                     progress.group_id = Some(group.clone());
                 }
-                Reader::Consumer(consumer) => progress.consumer_id = Some(consumer.clone()),
+                Reader::Consumer(consumer) => {
+                    // A group's selectors are saved with its description.
+                    let own = self.selectors.of(reader).into_iter();
+                    progress.selectors = own
+                        .map(|(selector, _)| selector.clone())
+                        .filter(|selector| selector.rank(&progress.topic).is_some())
+                        .collect();
+                    progress.consumer_id = Some(consumer.clone());
+                }
                 Reader::Anonymous => {}
             }
             all.push(progress);
@@ -73,6 +83,14 @@ impl Groups {
         saved: &Progress,
     ) -> Result<(), GroupError> {
         let reader = saved.reader();
+
+        // Topics have new ids now. Without first matches, all of them start at their beginning (W6).
+        for selector in saved.selectors.iter().take(SELECTORS_MAX) {
+            let log = &mut self.next.records;
+            self.selectors
+                .store(&reader, selector, BTreeSet::new(), None, log);
+        }
+
         let committed = self
             .positions
             .find(&reader, topic, saved.partition)

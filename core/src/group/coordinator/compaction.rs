@@ -86,6 +86,7 @@ impl Groups {
         all.extend(self.members.all());
         all.extend(self.positions.all());
         all.extend(self.work.all(now));
+        all.extend(self.selectors.all());
         all.extend(self.redrives.all());
         all.extend(self.expiry.all());
         all.extend(self.transactions.all(now));

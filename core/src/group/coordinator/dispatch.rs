@@ -41,8 +41,16 @@ impl Groups {
 
         let done = |()| GroupReply::Done;
         let result = match request {
-            // `Work` and `Transaction` requests may have to wait, so their state machines send the
+            // The first three kinds of request may have to wait, so their state machines send the
             // response themselves when it is ready.
+            GroupRequest::Selector {
+                reader,
+                selector,
+                operation,
+            } => {
+                let stored = (&reader, &selector);
+                return self.selector_request(now, ticket, stored, operation, actions);
+            }
             GroupRequest::Work(request) => {
                 return self.work_request(now, ticket, request, actions);
             }
@@ -255,6 +263,7 @@ impl Groups {
 
         let mut names = self.positions.groups();
         names.extend(self.work.groups().cloned());
+        names.extend(self.selectors.groups().cloned());
 
         let mut active = Vec::new();
         for group in with_members {
@@ -281,8 +290,9 @@ impl Groups {
         let committed = self.positions.of(group);
         let working_on = self.work.describe(group);
         let pending = self.pending.of(group);
-        if members.is_empty() && committed.is_empty() && working_on.is_empty() && pending.is_empty()
-        {
+        let selectors = self.selectors.describe(group);
+        let has_progress = !committed.is_empty() || !working_on.is_empty() || !pending.is_empty();
+        if members.is_empty() && !has_progress && selectors.is_empty() {
             return Err(GroupError::NotFound);
         }
 
@@ -300,6 +310,7 @@ impl Groups {
             annotations,
             summary: self.members.summary(group),
             pending,
+            selectors,
         })
     }
 
@@ -316,6 +327,7 @@ impl Groups {
             .delete_topics(|id| id.group == *group, &mut self.next);
         let ledgers = self.redrives.forget(|id| id.group == *group);
         self.next.records.extend(ledgers);
+        self.next.records.extend(self.selectors.forget(group));
         let offsets = self
             .positions
             .forget(|reader, _| reader.group() == Some(group));
@@ -367,11 +379,19 @@ impl Groups {
         actions: &mut Vec<Action>,
     ) {
         let id = QueueId::new(&request.group, request.topic);
-        if self.members.reads(&id.group, id.topic) {
-            self.next.reply_idempotent(ticket, Err(GroupError::Polls));
+        let admitted = if self.members.reads(&id.group, id.topic) {
+            Err(GroupError::Polls)
+        } else if request.take.is_some() {
+            self.apply_defaults_to(&id)
         } else {
-            self.work
-                .request(now, ticket, &request, &self.positions, &mut self.next);
+            Ok(())
+        };
+
+        match admitted {
+            Ok(()) => self
+                .work
+                .request(now, ticket, &request, &self.positions, &mut self.next),
+            Err(error) => self.next.reply_idempotent(ticket, Err(error)),
         }
         self.work.serve(now, &id, &mut self.next, actions);
     }
@@ -384,11 +404,19 @@ impl Groups {
     ) -> Result<(), GroupError> {
         let consumers = self.consumer_activity(&group, topic);
         let id = QueueId { group, topic };
+
+        // A consumer group cannot be paused, and a rejected request must store no defaults.
+        let is_consumer_group = self.work.is_consumer_group(&id, consumers, &self.positions);
+        if change.paused.is_none() || !is_consumer_group {
+            self.apply_defaults_to(&id)?;
+        }
         self.work
-            .configure(&id, change, consumers, &mut self.positions, &mut self.next)
+            .configure(&id, change, consumers, &mut self.positions, &mut self.next)?;
+        self.work.reselect(&id.group, &mut self.next);
+        Ok(())
     }
 
-    fn consumer_activity(&self, group: &GroupId, topic: TopicId) -> ConsumerActivity {
+    pub(super) fn consumer_activity(&self, group: &GroupId, topic: TopicId) -> ConsumerActivity {
         ConsumerActivity {
             is_reading: self.members.reads(group, topic),
             has_pending_offsets: self.pending.of(group).iter().any(|(id, _)| *id == topic),
@@ -576,11 +604,12 @@ impl Groups {
         Ok(in_use)
     }
 
-    /// Returns whether a group has members, committed offsets or work queues.
+    /// Returns whether a group has members, committed offsets, work queues or selectors.
     pub(super) fn exists(&self, group: &GroupId) -> bool {
         self.members.has_members(group)
             || self.positions.has_group(group)
             || self.work.has_group(group)
+            || self.selectors.has_group(group)
     }
 
     /// Returns whether a consumer or a worker of the group may be processing a topic's records.

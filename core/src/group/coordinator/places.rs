@@ -151,6 +151,7 @@ impl Groups {
             .group_of_each()
             .chain(self.members.names())
             .chain(self.work.groups())
+            .chain(self.selectors.groups())
     }
 }
 

@@ -66,6 +66,9 @@ impl Groups {
                 self.work
                     .replay_settings(QueueId { group, topic }, settings)
             }),
+            Key::Selector(reader, selector) => parsed(value, |stored| {
+                self.selectors.replay(reader, selector, stored)
+            }),
             Key::Redrive(id) => parsed(value, |change| self.redrives.replay(id, change)),
             Key::IdleTime(group) => parsed(value, |idle_ms| self.expiry.replay(group, idle_ms)),
             Key::Transaction(id) => {

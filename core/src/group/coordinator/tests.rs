@@ -2,6 +2,7 @@
 mod expiry;
 mod jobs;
 mod random;
+mod selectors;
 mod transactions;
 mod work;
 

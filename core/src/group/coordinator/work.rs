@@ -1,10 +1,12 @@
 //! Work queues in the coordinator: tracks waiting workers and distributes jobs to them.
 
+mod defaults;
 mod jobs;
 mod metadata;
 mod pacer;
 mod purged;
 mod saved;
+mod selection;
 mod shares;
 mod topic;
 
@@ -26,6 +28,8 @@ use crate::group::{GroupError, GroupReply, Reader};
 use crate::ids::{GroupId, Offset, TopicId};
 use crate::limits::{INBOX_MAX, WORK_WAIT_MS_MAX};
 use crate::rules::{Rules, Weakening};
+pub(super) use selection::Admitted;
+use selection::{Selection, SelectionId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use topic::{ScanConditions, Taker, Topic};
@@ -68,7 +72,11 @@ pub(super) struct Work {
     /// The partitions whose queues have changes that are not yet part of an append to the
     /// coordinator's log.
     changed: BTreeSet<(QueueId, u32)>,
-    /// The number of waiting workers in all topics.
+    /// The workers that wait for several topics.
+    selections: BTreeMap<SelectionId, Selection>,
+    /// The number of the most recent check that a selection's earlier topics have no jobs.
+    checks: u64,
+    /// The number of waiting workers in all topics and selections.
     takers: usize,
     /// Whether the work queues together exceeded their memory limit, `WORK_WEIGHT_MAX`, at the last
     /// check.
@@ -138,6 +146,10 @@ impl Work {
         self.takers += 1;
     }
 
+    pub(super) fn has_place_for_worker(&self, group: &GroupId) -> bool {
+        self.takers < INBOX_MAX && self.admits_taker(group)
+    }
+
     /// Applies the outcomes that a worker reports for its jobs. Returns the receipts that were
     /// rejected because they are no longer valid.
     fn apply_verdicts(&mut self, now: Mono, id: &QueueId, verdicts: &Verdicts) -> Vec<Receipt> {
@@ -161,8 +173,9 @@ impl Work {
     pub(super) fn tick(&mut self, now: Mono, next: &mut Round, actions: &mut Vec<Action>) {
         let ids: Vec<QueueId> = self.topics.keys().cloned().collect();
         for id in &ids {
-            self.serve(now, id, next, actions);
+            self.serve_topic(now, id, next, actions);
         }
+        self.tick_selections(now, next, actions);
 
         self.check_memory();
 
@@ -171,9 +184,30 @@ impl Work {
         self.topics.retain(|_, topic| !topic.is_forgotten());
     }
 
-    /// Delivers a topic's jobs to waiting workers, scans for more, and schedules permanently failed
-    /// jobs for dead-lettering.
+    /// Serves all workers that wait for a topic, alone or among others.
     pub(super) fn serve(
+        &mut self,
+        now: Mono,
+        id: &QueueId,
+        next: &mut Round,
+        actions: &mut Vec<Action>,
+    ) {
+        self.serve_topic(now, id, next, actions);
+        if !self.selections.is_empty() {
+            self.serve_selections(now, id, next, actions);
+        }
+    }
+
+    fn scan_conditions(&self, id: &QueueId) -> ScanConditions {
+        ScanConditions {
+            has_grown: self.entry(id.topic).is_some_and(|entry| entry.grown),
+            is_memory_full: self.is_out_of_memory(&id.group),
+        }
+    }
+
+    /// Delivers a topic's jobs to the workers that wait only for it, scans for more, and schedules
+    /// permanently failed jobs for dead-lettering.
+    fn serve_topic(
         &mut self,
         now: Mono,
         id: &QueueId,
@@ -182,10 +216,7 @@ impl Work {
     ) {
         let entry = self.entry(id.topic);
         let is_compacted = entry.is_some_and(|entry| entry.config.compact);
-        let conditions = ScanConditions {
-            has_grown: entry.is_some_and(|entry| entry.grown),
-            is_memory_full: self.is_out_of_memory(&id.group),
-        };
+        let conditions = self.scan_conditions(id);
         let Some(topic) = self.topics.get_mut(id) else {
             return;
         };
@@ -253,11 +284,13 @@ impl Work {
         match (peek.purpose, found) {
             (Purpose::Probe, Some(found)) => queue.probed(peek.from, found),
             (Purpose::Probe, None) => return,
+            (Purpose::Check(check), _) => return topic.checked(peek.place.partition, check, found),
             // Ignore the result if it belongs to an earlier scan of the topic.
             (Purpose::Scan(scan), _) if scan != topic.scan => return,
             (Purpose::Scan(_), Some(found)) => {
                 queue.note_scan(peek.from, found, is_dead_letter_topic);
                 queue.found(peek.from, found, ordered);
+                topic.scanned(peek.place.partition, found);
             }
             (Purpose::Scan(_), None) => queue.not_found(),
         }
@@ -363,7 +396,7 @@ impl Work {
     ///   pending.
     /// - Consumers have committed offsets in the topic, and the group has never used the topic as a
     ///   work queue.
-    fn is_consumer_group(
+    pub(super) fn is_consumer_group(
         &self,
         id: &QueueId,
         consumers: ConsumerActivity,
@@ -410,7 +443,7 @@ impl Work {
         let Some(topic) = self.topics.get(&QueueId::new(group, topic)) else {
             return Ok(());
         };
-        if !topic.takers.is_empty() || topic.queues.values().any(Queue::is_open) {
+        if topic.has_takers() || topic.queues.values().any(Queue::is_open) {
             return Err(GroupError::Works);
         }
         if topic.settings.paused {
@@ -467,6 +500,7 @@ impl Work {
         is_deleted: impl Fn(&QueueId) -> bool,
         next: &mut Round,
     ) {
+        self.reselect_without(&is_deleted, next);
         self.delete_queues(|id, _| is_deleted(id), next);
 
         for (id, topic) in self.topics.extract_if(.., |id, _| is_deleted(id)) {
@@ -482,7 +516,7 @@ impl Work {
     }
 
     pub(super) fn is_timed(&self) -> bool {
-        !self.topics.is_empty()
+        !self.topics.is_empty() || !self.selections.is_empty()
     }
 
     /// Returns whether the group's work queue is paused for any topic that still exists.
@@ -519,7 +553,8 @@ impl Work {
         let describe = |(id, topic): (TopicId, &Topic)| WorkingOn {
             topic: id,
             settings: topic.settings.clone(),
-            waiting_workers: u64::try_from(topic.takers.len()).unwrap_or(u64::MAX),
+            waiting_workers: u64::try_from(topic.takers.len() + self.selecting_workers(group, id))
+                .unwrap_or(u64::MAX),
             partitions: topic
                 .queues
                 .iter()
@@ -603,10 +638,12 @@ impl Work {
     /// are still waiting.
     pub(super) fn end(&mut self) -> Vec<Ticket> {
         self.takers = 0;
+        let selections = std::mem::take(&mut self.selections);
         std::mem::take(&mut self.topics)
             .into_values()
             .flat_map(|topic| topic.takers)
             .map(|taker| taker.ticket)
+            .chain(selections.values().flat_map(Selection::tickets))
             .collect()
     }
 }

@@ -6,6 +6,7 @@ use super::dead_letters::DeadLetterMode;
 use crate::access::Identity;
 use crate::ids::{Offset, TopicName};
 use crate::limits::{WORK_ACK_WAIT_MS_DEFAULT, WORK_ATTEMPTS_DEFAULT, WORK_RATE_PERIOD_MS_DEFAULT};
+use crate::wire::work::{BeginAt, WorkSettings};
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU32;
 
@@ -142,6 +143,62 @@ pub struct SettingsChange {
     /// The number of jobs per period. 0 removes the limit.
     pub rate_limit: Option<u32>,
     pub rate_period_ms: Option<u64>,
+}
+
+impl SettingsChange {
+    /// Returns the change that has the effect of this one followed by `later`.
+    #[must_use]
+    pub fn then(self, later: Self) -> Self {
+        Self {
+            dead_letter_principal: match later.dead_letter_topic {
+                None => self.dead_letter_principal,
+                Some(_) => later.dead_letter_principal,
+            },
+            max_attempts: later.max_attempts.or(self.max_attempts),
+            ack_wait_ms: later.ack_wait_ms.or(self.ack_wait_ms),
+            dead_letter_topic: later.dead_letter_topic.or(self.dead_letter_topic),
+            ordered: later.ordered.or(self.ordered),
+            begin: later.begin.or(self.begin),
+            filter: later.filter.or(self.filter),
+            dead_letters: later.dead_letters.or(self.dead_letters),
+            paused: later.paused.or(self.paused),
+            max_in_flight: later.max_in_flight.or(self.max_in_flight),
+            backoff_initial_ms: later.backoff_initial_ms.or(self.backoff_initial_ms),
+            backoff_multiplier: later.backoff_multiplier.or(self.backoff_multiplier),
+            backoff_max_ms: later.backoff_max_ms.or(self.backoff_max_ms),
+            backoff_jitter_percent: later.backoff_jitter_percent.or(self.backoff_jitter_percent),
+            rate_limit: later.rate_limit.or(self.rate_limit),
+            rate_period_ms: later.rate_period_ms.or(self.rate_period_ms),
+        }
+    }
+
+    /// Returns the request that makes this change for `topic`.
+    pub fn into_request(self, topic: String) -> WorkSettings {
+        let mut request = WorkSettings::new(topic);
+        request.dead_letter_topic = self.dead_letter_topic.map(|to| match to {
+            DeadLetters::Usual => String::new(),
+            DeadLetters::Named(name) => name.to_string(),
+        });
+        request.from = self.begin.map(|begin| match begin {
+            Begin::Earliest => BeginAt::Earliest,
+            Begin::Ends(_) => BeginAt::Latest,
+        });
+        request.dead_letter_principal = self.dead_letter_principal;
+        request.max_attempts = self.max_attempts;
+        request.ack_wait_ms = self.ack_wait_ms;
+        request.ordered = self.ordered;
+        request.filter = self.filter;
+        request.dead_letters = self.dead_letters;
+        request.paused = self.paused;
+        request.max_in_flight = self.max_in_flight;
+        request.backoff_initial_ms = self.backoff_initial_ms;
+        request.backoff_multiplier = self.backoff_multiplier;
+        request.backoff_max_ms = self.backoff_max_ms;
+        request.backoff_jitter_percent = self.backoff_jitter_percent;
+        request.rate_limit = self.rate_limit;
+        request.rate_period_ms = self.rate_period_ms;
+        request
+    }
 }
 
 /// The destination of permanently failed jobs.

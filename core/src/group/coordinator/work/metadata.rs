@@ -21,7 +21,7 @@ use std::sync::Arc;
 const ORPHANS_MAX: usize = 1_000;
 
 impl Work {
-    pub(super) fn entry(&self, topic: TopicId) -> Option<&TopicEntry> {
+    pub(in crate::group::coordinator) fn entry(&self, topic: TopicId) -> Option<&TopicEntry> {
         self.image.as_ref()?.topics.get(&topic).map(Arc::as_ref)
     }
 
@@ -42,7 +42,7 @@ impl Work {
     /// Creates a queue for each partition that has none. The partition count is the larger of
     /// `partitions`, which comes from a request, and the count in the image, because either can be
     /// out of date.
-    pub(super) fn add_queues(&mut self, id: &QueueId, partitions: u32, positions: &Positions) {
+    pub(in crate::group::coordinator) fn add_queues(&mut self, id: &QueueId, partitions: u32, positions: &Positions) {
         let known = self
             .entry(id.topic)
             .and_then(|entry| u32::try_from(entry.partitions.len()).ok());
@@ -64,6 +64,8 @@ impl Work {
         positions: &Positions,
         next: &mut Round,
     ) {
+        self.announce_topics(image, next);
+
         let logged_extended_state = self.logs_extended_state();
         self.image = Some(Arc::clone(image));
         if self.logs_extended_state() && !logged_extended_state {
@@ -75,7 +77,7 @@ impl Work {
         for id in self.topics.keys().cloned().collect::<Vec<_>>() {
             let topic = &self.topics[&id];
             if let Some(entry) = image.topics.get(&id.topic) {
-                let has_takers = !topic.takers.is_empty();
+                let has_takers = topic.has_takers();
                 if topic.configured && topic.settings.topic_name.is_none() {
                     let named = Settings {
                         topic_name: Some(entry.name.clone()),
@@ -140,6 +142,7 @@ impl Work {
         deleted: &BTreeSet<TopicId>,
         next: &mut Round,
     ) {
+        self.reselect_without(|id| deleted.contains(&id.topic), next);
         self.delete_queues(|id, _| deleted.contains(&id.topic), next);
 
         let dropped: BTreeSet<QueueId> = self

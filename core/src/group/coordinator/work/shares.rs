@@ -38,7 +38,14 @@ impl Work {
         let first = QueueId::new(group, TopicId(Uuid::nil()));
         let before = self.topics.range(..first.clone()).rev().take_while(is_own);
         let own = before.chain(self.topics.range(first..).take_while(is_own));
-        own.map(|(_, topic)| topic.takers.len()).sum()
+        let for_one_topic: usize = own.map(|(_, topic)| topic.takers.len()).sum();
+
+        let selections = self.selections.iter();
+        let for_several: usize = selections
+            .filter(|((group, _), _)| group.as_str().starts_with(&tenant.prefix))
+            .map(|(_, selection)| selection.waiting_workers())
+            .sum();
+        for_one_topic + for_several
     }
 
     /// Determines which queues must save memory until the next check.

@@ -2,6 +2,7 @@
 //! waiting workers.
 
 mod blocked;
+mod ends;
 
 use super::QueueId;
 use super::pacer::Pacer;
@@ -12,12 +13,13 @@ use crate::group::work::dead_letters::DeadLetterMode;
 use crate::group::work::{DeadLetter, Peek, Purpose, Receipt, Settings, Worked};
 use crate::ids::TopicPartition;
 use crate::limits::WORK_WAIT_MS_MAX;
+use ends::Frontier;
 use std::collections::{BTreeMap, VecDeque};
 
 /// While the coordinator is still scanning a partition for jobs, a take request may wait longer
 /// than its own timeout. This is the limit for that wait, in milliseconds from the start of the
 /// request.
-const FIRST_PEEK_MS: u64 = 1_000;
+pub(super) const FIRST_PEEK_MS: u64 = 1_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Topic {
@@ -27,6 +29,10 @@ pub(super) struct Topic {
     pub(super) configured: bool,
     pub(super) queues: BTreeMap<u32, Queue>,
     pub(super) takers: VecDeque<Taker>,
+    /// How many selections have workers that wait for this topic among others.
+    pub(super) selections: usize,
+    /// The progress of the current scan in each partition that it has a result of.
+    frontiers: BTreeMap<u32, Frontier>,
     /// A counter that selects the partition from which jobs are taken first. It advances with every
     /// take, so that all partitions are served.
     turn: u32,
@@ -72,6 +78,7 @@ impl Topic {
             *scans += 1;
             self.scan = *scans;
             self.order = KeyOrder::default();
+            self.frontiers.clear();
             self.queues.values_mut().for_each(Queue::reset_peek);
         }
         self.order.settle(&mut self.queues);
@@ -120,6 +127,46 @@ impl Topic {
             served.push((taker.ticket, worked));
         }
         served
+    }
+
+    /// Reserves up to `jobs_max` jobs for a worker that waits for several topics.
+    pub(super) fn reserve(
+        &mut self,
+        now: Mono,
+        jobs_max: usize,
+        conditions: ScanConditions,
+        deliveries: &mut u64,
+    ) -> Worked {
+        self.pacer.pass_time(now, self.settings.rate);
+        Worked {
+            taken: self.take(now, jobs_max, conditions, deliveries),
+            ack_wait_ms: self.settings.ack_wait_ms,
+            ..Worked::default()
+        }
+    }
+
+    /// Returns whether a job is ready and the settings allow its delivery. The order of keys or the
+    /// limit on open jobs may still hold it back.
+    pub(super) fn may_deliver(&self) -> bool {
+        self.has_ready() && self.capacity() != Some(0)
+    }
+
+    /// Returns the delivery number of the topic's most recent job.
+    pub(super) fn last_delivery(&self) -> u64 {
+        let numbers = self.queues.values().map(Queue::last_delivery);
+        numbers.max().unwrap_or_default()
+    }
+
+    /// Returns whether any worker waits for this topic, alone or among others.
+    pub(super) fn has_takers(&self) -> bool {
+        !self.takers.is_empty() || self.selections > 0
+    }
+
+    /// Returns whether a scan is reading records, rather than waiting for new ones.
+    pub(super) fn is_scanning(&self) -> bool {
+        self.queues
+            .values()
+            .any(|queue| queue.is_peeking && !queue.at_end)
     }
 
     /// Takes up to `jobs_max` jobs, as far as the group's settings allow.
@@ -251,11 +298,7 @@ impl Topic {
             return timed_out;
         }
 
-        let is_scanning = self
-            .queues
-            .values()
-            .any(|queue| queue.is_peeking && !queue.at_end);
-        let grace_ms = if is_scanning { FIRST_PEEK_MS } else { 0 };
+        let grace_ms = if self.is_scanning() { FIRST_PEEK_MS } else { 0 };
         let waiting_for = Some(self.waiting_for());
         let blocked = self.blocked(is_memory_full);
 
@@ -281,9 +324,10 @@ impl Topic {
     /// coordinator holds too many records in memory, only the partitions with no known jobs are
     /// scanned.
     pub(super) fn peek(&mut self, id: &QueueId, is_memory_full: bool) -> Vec<Peek> {
+        let has_takers = self.has_takers();
         let mut peeks = Vec::new();
         for (partition, queue) in &mut self.queues {
-            let wanted = !self.takers.is_empty() && (!is_memory_full || !queue.has_more());
+            let wanted = has_takers && (!is_memory_full || !queue.has_more());
             let Some(from) = queue.next_peek().filter(|_| wanted) else {
                 // No new scan request (peek) is sent. Unless one is still in flight, new records
                 // would go unnoticed, so the queue can no longer assume that it has seen the end of
@@ -314,7 +358,8 @@ impl Topic {
     /// record. A failed job blocks later jobs with the same key. It stops doing so if a probe finds
     /// that its record is gone. Probes run only while workers are waiting.
     pub(super) fn probe(&mut self, now: Mono, id: &QueueId) -> Vec<Peek> {
-        let queues = self.queues.iter_mut().filter(|_| !self.takers.is_empty());
+        let has_takers = self.has_takers();
+        let queues = self.queues.iter_mut().filter(|_| has_takers);
         let peeks = queues.filter_map(|(partition, queue)| {
             Some(Peek {
                 place: TopicPartition {
@@ -353,7 +398,7 @@ impl Topic {
     /// Returns whether this state can be dropped: no worker is waiting, no scan request (peek) is
     /// in flight, and the coordinator's log has neither settings nor queue state for the topic.
     pub(super) fn is_forgotten(&self) -> bool {
-        self.takers.is_empty()
+        !self.has_takers()
             && !self.configured
             && self
                 .queues
@@ -362,6 +407,6 @@ impl Topic {
     }
 
     pub(super) fn is_in_use(&self) -> bool {
-        !self.takers.is_empty() || self.queues.values().any(Queue::is_out)
+        self.has_takers() || self.queues.values().any(Queue::is_out)
     }
 }

@@ -8,7 +8,7 @@ use crate::wire::work::{Blocked, BlockedBy};
 
 impl Topic {
     /// Returns the reason why no job is available, in the terms that every released client knows.
-    pub(super) fn waiting_for(&self) -> WaitingFor {
+    pub(in crate::group::coordinator::work) fn waiting_for(&self) -> WaitingFor {
         let any = |is: fn(&Queue) -> bool| self.queues.values().any(is);
         if self.settings.paused {
             WaitingFor::Unknown
@@ -56,7 +56,7 @@ impl Topic {
                  retry or cancel those jobs, or turn ordering off"
             );
             (BlockedBy::BlockedRecords, text)
-        } else if queue.is_unreachable() && !self.takers.is_empty() {
+        } else if queue.is_unreachable() && self.has_takers() {
             // Partitions are scanned only while workers wait. At other times, the failure may be
             // long over.
             let text = "it has no leader that responds".to_owned();
@@ -99,7 +99,7 @@ impl Topic {
         self.pacer.allowance(self.settings.rate) == Some(0) && self.has_ready()
     }
 
-    fn has_ready(&self) -> bool {
+    pub(super) fn has_ready(&self) -> bool {
         self.queues.values().any(Queue::has_ready)
     }
 }

@@ -1,0 +1,289 @@
+//! Taking jobs from several topics.
+
+use super::{
+    COORDINATOR_WAIT, Delivery, Taking, UNREAD_PAUSE, next_wait_ms, no_result, receipts_of,
+};
+use crate::service::Service;
+use crate::service::context::Context;
+use crate::service::error::{ServiceError, ServiceResult, unavailable};
+use crate::service::memory::Lease;
+use crate::service::patterns::refusal;
+use crate::service::topics::Topic;
+use pubsub_core::access::DEAD_LETTERS;
+use pubsub_core::group::selectors::{
+    Candidate, LeftOut, Operation, Outcome, TakeAny, WorkedAny, digest,
+};
+use pubsub_core::group::work::{Take, WaitingFor, Worked};
+use pubsub_core::group::{Reader, requests};
+use pubsub_core::ids::{GroupId, TopicId, TopicName};
+use pubsub_core::selector::Selector;
+use pubsub_core::wire::work::TakeBody;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+/// How long to wait for the metadata of a topic that the coordinator already knows.
+const METADATA_WAIT: Duration = Duration::from_millis(500);
+
+/// A take request that is waiting for the jobs of several topics.
+struct TakingAny {
+    service: Service,
+    cx: Context,
+    group: GroupId,
+    selector: Selector,
+    priority: bool,
+    records_max: u32,
+    deadline: Instant,
+}
+
+/// The topics that the selector matches in one version of the metadata, which includes the grants.
+struct Resolved {
+    version: u64,
+    topics: Vec<Topic>,
+    candidates: Vec<Candidate>,
+    digest: u64,
+}
+
+/// Waits for jobs of the topics that `selector` matches.
+pub(super) async fn take(
+    service: &Service,
+    cx: &Context,
+    mut request: TakeBody,
+    selector: Selector,
+) -> ServiceResult<Delivery> {
+    cx.may_use_group(request.group_id.as_str())?;
+    let invalid = |msg: &str| Err(ServiceError::field("value_error", &["body", "topics"], msg));
+    if !request.topic.is_empty() {
+        return invalid("set either topic or topics");
+    }
+    if super::parse_verdicts(&request.take_outcomes())?.count() > 0 {
+        return invalid(
+            "a request with topics cannot carry receipts: send them to POST /ack, with the topic \
+             of their records",
+        );
+    }
+    let (records_max, wait) = super::count_and_wait(&request)?;
+
+    let taking = TakingAny {
+        service: service.clone(),
+        cx: cx.clone(),
+        group: request.group_id,
+        selector,
+        priority: request.priority,
+        records_max,
+        deadline: Instant::now() + wait,
+    };
+    let resolved = taking.resolve().await?;
+    service.allow_selectors().await?;
+    service
+        .admit_read(cx, &resolved.topics, taking.deadline)
+        .await?;
+
+    // Run in a separate task that continues if the client disconnects, because jobs already
+    // reserved for the client must be released.
+    let (respond, response) = oneshot::channel();
+    tokio::spawn(taking.run(resolved, respond));
+    response.await.unwrap_or_else(|_| Err(no_result()))
+}
+
+/// Returns the topics that `selector` matches and that can be work queues, with the version of the
+/// metadata.
+pub(super) async fn queue_topics(
+    service: &Service,
+    cx: &Context,
+    selector: &Selector,
+) -> ServiceResult<(Vec<Topic>, u64)> {
+    let selection = service.select_topics(cx, selector).await?;
+    if let Some(internal) = selection.topics.iter().find(|it| it.name.is_internal()) {
+        service.user_topic(cx, internal.name.as_str()).await?;
+    }
+    Ok((selection.topics, selection.version))
+}
+
+/// Returns a warning for each topic that the coordinator has left out.
+pub(super) fn warnings_of(left_out: &[(TopicName, LeftOut)]) -> Vec<String> {
+    left_out
+        .iter()
+        .map(|(name, reason)| format!("topic {name} is left out, because {reason}"))
+        .collect()
+}
+
+impl TakingAny {
+    async fn resolve(&self) -> ServiceResult<Resolved> {
+        let (topics, version) = queue_topics(&self.service, &self.cx, &self.selector).await?;
+        let holds_dead_letters = |topic: &Topic| topic.name.as_str().ends_with(DEAD_LETTERS);
+        if topics.iter().any(holds_dead_letters) {
+            self.service.request_queue_history();
+        }
+
+        let candidate = |topic: &Topic| {
+            let rank = self.selector.rank(topic.name.as_str());
+            Candidate {
+                topic: topic.id,
+                name: topic.name.clone(),
+                partitions: topic.partitions(),
+                rank: rank.filter(|_| self.priority).unwrap_or_default(),
+            }
+        };
+        let candidates: Vec<Candidate> = topics.iter().map(candidate).collect();
+        Ok(Resolved {
+            version,
+            digest: digest(&self.selector, &candidates),
+            topics,
+            candidates,
+        })
+    }
+
+    async fn run(self, resolved: Resolved, respond: oneshot::Sender<ServiceResult<Delivery>>) {
+        let (result, source) = match self.wait(resolved, &respond).await {
+            Ok((delivery, source)) => (Ok(delivery), source),
+            Err(error) => (Err(error), None),
+        };
+
+        // If the worker has disconnected, other workers need not wait for its jobs to time out.
+        let Err(Ok(unsent)) = respond.send(result) else {
+            return;
+        };
+        let receipts = receipts_of(&unsent.worked);
+        drop(unsent);
+        if let Some(source) = source {
+            source.release(receipts).await;
+        }
+    }
+
+    /// Polls the coordinator until jobs are available or the deadline passes. Returns the response,
+    /// and the take from the topic of its jobs.
+    async fn wait(
+        &self,
+        mut resolved: Resolved,
+        respond: &oneshot::Sender<ServiceResult<Delivery>>,
+    ) -> ServiceResult<(Delivery, Option<Taking>)> {
+        let mut lists_topics = false;
+        while Instant::now() < self.deadline + COORDINATOR_WAIT {
+            self.cx.may_use_group(self.group.as_str())?;
+            let version = self.service.current_image().map(|image| image.at.version);
+            if version != Some(resolved.version) {
+                resolved = self.resolve().await?;
+            }
+
+            let outcome = self.ask(&resolved, lists_topics).await?;
+            lists_topics = !matches!(outcome, Outcome::Worked(_));
+            let reply = match outcome {
+                Outcome::Worked(reply) => reply,
+                Outcome::NeedsCandidates => continue,
+                Outcome::NewTopic => {
+                    let until = Instant::now() + METADATA_WAIT;
+                    self.service
+                        .await_image_after(resolved.version, until)
+                        .await;
+                    continue;
+                }
+                other => return Err(refusal(&other)),
+            };
+
+            if !reply.worked.taken.is_empty()
+                && let Some((delivery, source)) = self.deliver(&resolved, &reply).await?
+            {
+                return Ok((delivery, Some(source)));
+            }
+            if Instant::now() >= self.deadline
+                || self.service.broker.is_stopping()
+                || respond.is_closed()
+            {
+                return Ok((self.without_jobs(&resolved, reply), None));
+            }
+        }
+        Err(unavailable(
+            "the matching topics or their settings kept changing: repeat the request",
+        ))
+    }
+
+    async fn ask(&self, resolved: &Resolved, lists_topics: bool) -> ServiceResult<Outcome> {
+        let wait_ms = next_wait_ms(&self.cx, self.deadline);
+        let operation = Operation::Take(TakeAny {
+            digest: resolved.digest,
+            candidates: lists_topics.then(|| resolved.candidates.clone()),
+            take: Take {
+                records_max: self.records_max,
+                wait_ms,
+            },
+        });
+
+        let reader = Reader::Group(self.group.clone());
+        let request = requests::selector(reader, self.selector.clone(), operation);
+        let until = Instant::now() + Duration::from_millis(wait_ms) + COORDINATOR_WAIT;
+        self.service.group(request, until).await
+    }
+
+    /// Reads the records of reserved jobs. Returns `None` if none of them can be delivered.
+    async fn deliver(
+        &self,
+        resolved: &Resolved,
+        reply: &WorkedAny,
+    ) -> ServiceResult<Option<(Delivery, Taking)>> {
+        let source = Taking {
+            service: self.service.clone(),
+            topic: resolved.find(reply.topic).ok_or_else(no_result)?.clone(),
+            cx: self.cx.clone(),
+            group: self.group.clone(),
+            consumer: None,
+            records_max: self.records_max,
+            deadline: self.deadline,
+        };
+
+        // A lost grant only takes the topic out of the selection. The next round reports it if the
+        // selector names the topic, or if it was the grant on the group.
+        let read = source.read(&reply.worked).await.ok();
+        let Some(read) = read.filter(|read| !read.jobs.is_empty()) else {
+            tokio::time::sleep(UNREAD_PAUSE).await;
+            return Ok(None);
+        };
+
+        let delivery = Delivery {
+            topic: source.topic.name.to_string(),
+            jobs: read.jobs,
+            worked: reply.worked.clone(),
+            lease: read.lease,
+            is_selected: true,
+            warnings: self.warnings(reply),
+        };
+        Ok(Some((delivery, source)))
+    }
+
+    fn without_jobs(&self, resolved: &Resolved, reply: WorkedAny) -> Delivery {
+        let warnings = self.warnings(&reply);
+        let mut worked = Worked {
+            taken: vec![],
+            ..reply.worked
+        };
+        worked.waiting_for.get_or_insert(WaitingFor::Unknown);
+
+        let topic = resolved.find(reply.topic).map(|topic| &topic.name);
+        let topic = topic.filter(|name| self.cx.lists_topic(name.as_str()));
+        worked.blocked = worked.blocked.take().zip(topic).map(|(mut blocked, name)| {
+            blocked.message = format!("topic {name}: {}", blocked.message);
+            blocked
+        });
+
+        Delivery {
+            topic: self.selector.to_string(),
+            jobs: vec![],
+            worked,
+            lease: Lease::default(),
+            is_selected: true,
+            warnings,
+        }
+    }
+
+    fn warnings(&self, reply: &WorkedAny) -> Vec<String> {
+        let mut left_out = reply.left_out.clone();
+        left_out.retain(|(name, _)| self.cx.lists_topic(name.as_str()));
+        warnings_of(&left_out)
+    }
+}
+
+impl Resolved {
+    fn find(&self, id: Option<TopicId>) -> Option<&Topic> {
+        self.topics.iter().find(|topic| Some(topic.id) == id)
+    }
+}

@@ -1,0 +1,142 @@
+//! A group's settings for all topics that match a selector, now or later.
+
+use super::{change, ends_of, require_levels};
+use crate::service::Service;
+use crate::service::context::Context;
+use crate::service::dead_letters::principal_to_store;
+use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::patterns::refusal;
+use crate::service::queue::selected::{queue_topics, warnings_of};
+use crate::service::topics::Topic;
+use futures::future::try_join_all;
+use pubsub_core::describe;
+use pubsub_core::group::selectors::{Configure, Operation, Outcome, Target, is_listed};
+use pubsub_core::group::work::{Begin, DeadLetters, Settings, SettingsChange, WorkingOn};
+use pubsub_core::group::{GroupDescription, Reader, requests};
+use pubsub_core::ids::{GroupId, TopicId};
+use pubsub_core::selector::Selector;
+use pubsub_core::wire::work::{BeginAt, WorkSettings, WorkStatus};
+use std::collections::BTreeSet;
+
+/// Changes a selector's settings. Returns them with the summed counts of the matching topics.
+pub(super) async fn configure(
+    service: &Service,
+    cx: &Context,
+    group: &GroupId,
+    request: &WorkSettings,
+) -> ServiceResult<WorkStatus> {
+    let selector = request.topic.parse::<Selector>();
+    let selector = selector.map_err(|error| invalid("topic", &error.to_string()))?;
+    let change = authorized_change(cx, group, &selector, request)?;
+
+    let topics = if request.defaults_only {
+        Vec::new()
+    } else {
+        queue_topics(service, cx, &selector).await?.0
+    };
+    require_levels(service, request).await?;
+    service.allow_selectors().await?;
+
+    let mut targets = Vec::new();
+    for topic in &topics {
+        targets.push(target(service, topic, request.from));
+    }
+    let targets = try_join_all(targets).await?;
+    let operation = Operation::Configure(Box::new(Configure { change, targets }));
+    let configure = requests::selector(Reader::Group(group.clone()), selector.clone(), operation);
+    let outcome = service
+        .change_group(cx, "group.configure", group, configure)
+        .await?;
+    let Outcome::Configured(left_out) = outcome else {
+        return Err(refusal(&outcome));
+    };
+
+    let description = service.describe_group(group).await?;
+    let mut status = status(&description, &selector, &topics);
+    status.warnings.extend(warnings_of(&left_out));
+    if topics.is_empty() && !request.defaults_only {
+        status.warnings.push("no topic matches yet".to_owned());
+    }
+    Ok(status)
+}
+
+fn invalid(field: &str, msg: &str) -> ServiceError {
+    ServiceError::field("value_error", &["body", field], msg)
+}
+
+/// Validates and authorizes a request for every topic that can ever match.
+fn authorized_change(
+    cx: &Context,
+    group: &GroupId,
+    selector: &Selector,
+    request: &WorkSettings,
+) -> ServiceResult<SettingsChange> {
+    let mut change = change(request)?;
+    change.begin = request.from.map(|from| match from {
+        BeginAt::Earliest => Begin::Earliest,
+        BeginAt::Latest => Begin::Ends(Vec::new()),
+    });
+
+    // A pattern is checked as if it were a name. Only a grant that covers all of its matches
+    // covers that name, so the settings never reach a topic that the caller may not read.
+    for item in selector.items() {
+        cx.may_consume(item, None)?;
+
+        let mut for_item = request.clone();
+        item.clone_into(&mut for_item.topic);
+        let destination = change.dead_letter_topic.as_ref();
+        let principal = principal_to_store(cx, group, &for_item, destination)?;
+        change.dead_letter_principal = principal.or(change.dead_letter_principal);
+    }
+
+    if let Some(DeadLetters::Named(name)) = &change.dead_letter_topic
+        && is_listed(selector, name)
+    {
+        let msg = "a queue cannot be its own dead-letter topic: specify another topic";
+        return Err(invalid("dead_letter_topic", msg));
+    }
+    if request.dead_letter_retention_ms.is_some() {
+        let msg = "this setting changes one dead-letter topic, so it cannot be set for a pattern \
+            or a list of topics";
+        return Err(invalid("dead_letter_retention_ms", msg));
+    }
+    Ok(change)
+}
+
+async fn target(service: &Service, topic: &Topic, from: Option<BeginAt>) -> ServiceResult<Target> {
+    let ends = match from {
+        Some(BeginAt::Latest) => Some(ends_of(service, topic).await?),
+        Some(BeginAt::Earliest) | None => None,
+    };
+    Ok(Target {
+        topic: topic.id,
+        name: topic.name.clone(),
+        ends,
+    })
+}
+
+/// Describes a selector as if it were one topic with the partitions of all of `topics`.
+fn status(group: &GroupDescription, selector: &Selector, topics: &[Topic]) -> WorkStatus {
+    let stored = group.selectors.iter().find(|(own, _)| own == selector);
+    let defaults = stored.map(|(_, defaults)| defaults.clone());
+    let mut all = WorkingOn {
+        topic: TopicId(uuid::Uuid::nil()),
+        settings: Settings::default().changed(defaults.unwrap_or_default()),
+        waiting_workers: 0,
+        partitions: Vec::new(),
+        blocked: None,
+    };
+
+    let ids: BTreeSet<TopicId> = topics.iter().map(|topic| topic.id).collect();
+    for queue in group.working_on.iter().filter(|it| ids.contains(&it.topic)) {
+        // A worker counts in every topic that it waits for.
+        all.waiting_workers = all.waiting_workers.max(queue.waiting_workers);
+        all.partitions.extend_from_slice(&queue.partitions);
+    }
+
+    let mut status = describe::work_status(selector.to_string(), &all);
+    if all.settings.dead_letter_topic.is_none() {
+        "<topic>.dead".clone_into(&mut status.dead_letter_topic);
+    }
+    status
+}

@@ -1,0 +1,44 @@
+//! Tests that a worker's pattern reaches only what its grants cover.
+
+use super::{CLUSTER, ask_at, create, granted, root_json};
+use serde_json::json;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pattern_gives_a_worker_no_access_beyond_its_grants() {
+    let cluster = CLUSTER.get().await;
+    for topic in ["picked.hidden", "picked.own.a"] {
+        create(&cluster, topic).await;
+        let publish = format!("POST /topics/{topic}/publish");
+        root_json(&cluster, &publish, Some(&json!({"value": 1}))).await;
+    }
+    let rights =
+        json!({"topics": ["picked.own.*"], "groups": ["pickers"], "allow": ["read", "manage"]});
+    let token = granted(&cluster, "picker", rights).await;
+    let send = async |operation: &str, body: serde_json::Value| {
+        ask_at(&cluster, 1, Some(&token), operation, Some(&body)).await
+    };
+    let take = |topics: &str, timeout_ms: u64| {
+        json!({"topics": topics, "group_id": "pickers", "timeout_ms": timeout_ms})
+    };
+
+    let first = send("POST /take", take("picked.*", 9_000)).await.expect(200);
+    assert_eq!(first["topic"], "picked.own.a");
+    let second = send("POST /take", take("picked.*", 0)).await.expect(200);
+    assert_eq!(second["records"], json!([]));
+    assert!(!second.to_string().contains("hidden"), "{second}");
+
+    let named = send("POST /take", take("picked.hidden,picked.*", 0)).await;
+    named.expect_problem(403, "FORBIDDEN");
+
+    for (settings, status) in [
+        (json!({"topic": "picked.*", "paused": true}), 403),
+        (
+            json!({"topic": "picked.own.*", "dead_letter_topic": "picked.hidden"}),
+            403,
+        ),
+        (json!({"topic": "picked.own.*", "paused": true}), 200),
+    ] {
+        let answer = send("PATCH /groups/pickers", settings).await;
+        assert_eq!(answer.status, status, "{answer}");
+    }
+}
