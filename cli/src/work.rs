@@ -37,6 +37,7 @@ Examples:
   pubsub work orders --group billing --exec sh -c 'jq .total >> totals.txt'
   pubsub work orders --group mailers --workers 8 --post http://127.0.0.1:3000/orders
   pubsub work orders --group mailers --until-empty --exec true      discard the backlog, then exit
+  pubsub work 'urgent,orders.*' --priority --group mailers --exec ./send-mail.sh
   pubsub group set mailers --topic orders --max-attempts 5          change attempts and timeouts
 
 Everything after --exec is the command, so that option comes last. The command runs once for each record,
@@ -74,8 +75,11 @@ commands were processing return to the queue. With --post, unfinished requests a
 /// Arguments of `pubsub work`.
 #[derive(Debug, Args)]
 pub(crate) struct WorkArgs {
-    /// The topic
+    /// The topic, or comma-separated names and patterns such as 'urgent,orders.*'
     topic: String,
+    /// Take from a later name or pattern only while no earlier one has a record [default: the topics take turns]
+    #[arg(long)]
+    priority: bool,
     /// Name of the consumer group; workers in the same group divide the topic's records among themselves
     #[arg(long, visible_alias = "group-id", value_name = "NAME")]
     group: String,
@@ -171,6 +175,11 @@ pub(crate) async fn run(args: WorkArgs) -> Result<(), Failure> {
         };
         crate::signals::say(&format!("[{level}] {}", blocked.message));
     });
+    let mut worker =
+        worker.with_warning_notice(|warning| crate::signals::say(&format!("[WARN] {warning}")));
+    if args.priority {
+        worker = worker.with_priority();
+    }
     Shift::new(&args, target).work(&worker).await
 }
 

@@ -28,6 +28,7 @@ pub use pubsub_api::wire::work::{Acked, Blocked, BlockedBy, Taken, TakenRecord};
 
 use crate::transport::{Answer, CallError, Request, Transport};
 use pubsub_api::ids::{ConsumerId, GroupId, InvalidName};
+use pubsub_api::selector::Selector;
 use pubsub_api::wire::work::{AckBody, TakeBody};
 use reqwest::Method;
 use run::Run;
@@ -88,8 +89,8 @@ fn milliseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Takes records of one topic for one group. Created by [`crate::Client::worker`]. Cloning is
-/// cheap.
+/// Takes records of one or several topics for one group. Created by [`crate::Client::worker`].
+/// Cloning is cheap.
 #[derive(Clone, Debug)]
 pub struct Worker {
     transport: Transport,
@@ -98,7 +99,9 @@ pub struct Worker {
     consumer: Option<ConsumerId>,
     grace_period: Option<Duration>,
     cancels_on_timeout: bool,
+    has_priority: bool,
     blocked_notice: Option<fn(&Blocked)>,
+    warning_notice: Option<fn(&str)>,
 }
 
 impl Worker {
@@ -117,7 +120,9 @@ impl Worker {
             consumer,
             grace_period: None,
             cancels_on_timeout: false,
+            has_priority: false,
             blocked_notice: None,
+            warning_notice: None,
         })
     }
 
@@ -152,12 +157,47 @@ impl Worker {
         }
     }
 
+    /// Makes [`Worker::run`] call `notice`, instead of logging, with each new warning about a
+    /// matching topic that the worker does not take from.
+    #[must_use]
+    pub fn with_warning_notice(self, notice: fn(&str)) -> Self {
+        Self {
+            warning_notice: Some(notice),
+            ..self
+        }
+    }
+
+    /// Takes from the names and patterns in [`WorkConfig::topic`] in their order: from a later one
+    /// only while no earlier one has a record to deliver. By default, all topics take turns.
+    #[must_use]
+    pub fn with_priority(self) -> Self {
+        Self {
+            has_priority: true,
+            ..self
+        }
+    }
+
+    /// Returns the same worker for one topic. A worker of several topics needs it to report
+    /// outcomes by hand, with the [`Taken::topic`] that the records came from.
+    #[must_use]
+    pub fn for_topic(&self, topic: &str) -> Self {
+        let mut worker = self.clone();
+        topic.clone_into(&mut worker.config.topic);
+        worker
+    }
+
+    fn has_selector(&self) -> bool {
+        Selector::is_meant(&self.config.topic)
+    }
+
     /// Takes up to `records_max` records that no other worker of the group holds. The same request
     /// reports `verdicts`, the outcomes of earlier records.
     ///
     /// Waits at most [`WorkConfig::wait`] for a record. Records with the same key are delivered one
     /// at a time. If a record's previous delivery timed out, the response contains only that
     /// record. [`Taken::refused`] lists the receipts in `verdicts` that had expired.
+    ///
+    /// With several topics, `verdicts` must be empty; see [`Worker::for_topic`].
     ///
     /// # Errors
     /// `CONFLICT` if the group has ordinary (non-queue) consumers on the topic; otherwise see
@@ -184,10 +224,20 @@ impl Worker {
         body.max_records = Some(records_max);
         body.timeout_ms = Some(milliseconds(wait));
 
-        let request = Request::new(Method::POST, "/take")
-            .json(&body)
-            .held_for(wait + ANSWER_SLACK);
-        self.transport.send(request).await
+        let request = Request::new(Method::POST, "/take");
+        let request = if self.has_selector() {
+            // Send the text as it is, so that the broker explains what is wrong with an invalid one.
+            let topics = std::mem::take(&mut body.topic);
+            body.priority = self.has_priority;
+            let mut body = serde_json::json!(body);
+            body["topics"] = topics.into();
+            request.json(&body)
+        } else {
+            request.json(&body)
+        };
+        self.transport
+            .send(request.held_for(wait + ANSWER_SLACK))
+            .await
     }
 
     /// Reports the outcomes of records.
@@ -269,6 +319,22 @@ impl Worker {
         &self,
         stop: impl Future<Output = T>,
         handler: impl Fn(TakenRecord) -> F,
+    ) -> Result<(), CallError> {
+        self.run_with_topic(stop, move |_, record| handler(record))
+            .await
+    }
+
+    /// Like [`Worker::run`], but also passes the name of each record's topic to `handler`.
+    ///
+    /// # Errors
+    /// See [`Worker::run`].
+    ///
+    /// # Cancel safety
+    /// See [`Worker::run`].
+    pub async fn run_with_topic<T, F: Future<Output = Result<(), Failed>>>(
+        &self,
+        stop: impl Future<Output = T>,
+        handler: impl Fn(String, TakenRecord) -> F,
     ) -> Result<(), CallError> {
         Run::new(self).until(stop, handler).await
     }

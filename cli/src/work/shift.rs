@@ -95,7 +95,7 @@ impl<'a> Shift<'a> {
             self.interrupted.notify_one();
         };
         let ended = tokio::select! {
-            ended = worker.run(stop, async |taken| self.handle(taken).await) => ended,
+            ended = worker.run_with_topic(stop, |topic, taken| self.handle(topic, taken)) => ended,
             () = self.hurried() => {
                 let text = "interrupted before the last records were acknowledged: they may be redelivered";
                 return Err(Failure::interrupted(text));
@@ -157,8 +157,8 @@ impl<'a> Shift<'a> {
         stop_signal().await;
     }
 
-    async fn process(&self, taken: &TakenRecord) -> (Outcome, Details) {
-        let WorkArgs { topic, group, .. } = self.args;
+    async fn process(&self, topic: &str, taken: &TakenRecord) -> (Outcome, Details) {
+        let group = &self.args.group;
         let stopped = async {
             // This cannot fail, because the sender lives as long as `self`.
             let _ = self.stops.subscribe().wait_for(|stops| *stops).await;
@@ -192,7 +192,7 @@ impl<'a> Shift<'a> {
         }
     }
 
-    async fn handle(&self, taken: TakenRecord) -> Result<(), Failed> {
+    async fn handle(&self, topic: String, taken: TakenRecord) -> Result<(), Failed> {
         let (
             outcome,
             Details {
@@ -200,7 +200,7 @@ impl<'a> Shift<'a> {
                 retry_after,
                 pause,
             },
-        ) = self.process(&taken).await;
+        ) = self.process(&topic, &taken).await;
         let stored = |reason: String| {
             if excerpt.is_empty() {
                 reason
@@ -211,9 +211,14 @@ impl<'a> Shift<'a> {
         let partition = taken.record.partition;
         let offset = taken.record.offset;
         let attempt = taken.attempt;
+        let place = if topic == self.args.topic {
+            format!("partition {partition}")
+        } else {
+            format!("topic {topic} partition {partition}")
+        };
         let told = |what: &str, reason: &str| {
             self.tell(&format!(
-                "[WARN] partition {partition} offset {offset} attempt {attempt}: {what}: {reason}"
+                "[WARN] {place} offset {offset} attempt {attempt}: {what}: {reason}"
             ));
         };
         match outcome {
@@ -238,7 +243,7 @@ impl<'a> Shift<'a> {
             }
             Outcome::Snoozed(delay) => {
                 self.tell(&format!(
-                    "[info] partition {partition} offset {offset} attempt {attempt}: snoozed for {} s",
+                    "[info] {place} offset {offset} attempt {attempt}: snoozed for {} s",
                     delay.as_secs_f64()
                 ));
                 self.snoozed.set(self.snoozed.get() + 1);

@@ -5,7 +5,7 @@ use std::time::Duration;
 /// How a worker takes individual records from a topic.
 #[derive(Clone, Debug)]
 pub struct WorkConfig {
-    /// The name of the topic to take records from.
+    /// The name of the topic to take records from, or names and patterns such as `urgent,orders.*`.
     pub topic: String,
     /// The group whose workers share the records.
     pub group: String,

@@ -1,16 +1,17 @@
 //! Runs a worker. The worker runs `at_once` concurrent loops. Each loop processes one record at a
-//! time, and sends one request per record.
+//! time, and sends one request per record, or two if the worker has several topics.
 
 use super::renewal::Renewal;
 use super::{Blocked, Failed, Taken, TakenRecord, Verdicts, WorkConfig, Worker};
 use crate::spans::Span;
-use crate::transport::{Answer, CallError};
+use crate::transport::CallError;
 use futures::FutureExt;
 use futures::future::join_all;
 use pubsub_api::ids::Offset;
 use pubsub_api::wire::error::ProblemCode;
 use pubsub_api::work::WaitingFor;
 use serde::Deserialize;
+use std::borrow::Cow;
 use std::panic::AssertUnwindSafe;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -33,13 +34,15 @@ const BLOCKED_INTERVAL: Duration = Duration::from_secs(60);
 /// hangs by chance. More would let a record that always hangs occupy the whole worker.
 const HANDLERS_PER_RECORD_MAX: usize = 2;
 
-/// A record's partition and offset.
-type Position = (u32, Offset);
+/// A record's topic, partition and offset.
+type Position = (String, u32, Offset);
 
-/// The part of a response without records that [`Taken`] has no field for.
+/// The part of a response that [`Taken`] has no field for.
 #[derive(Deserialize)]
-struct Idle {
+struct Notes {
     blocked: Option<Blocked>,
+    #[serde(default)]
+    warnings: Vec<String>,
 }
 
 /// The state that is shared by the concurrent processing loops of one worker.
@@ -56,6 +59,8 @@ pub(super) struct Run<'a> {
     calls: AtomicU64,
     /// When the worker last reported that its queue is blocked.
     blocked_reported: Mutex<Option<Instant>>,
+    /// The brokers' latest warnings about the worker's topics, which have been logged.
+    warnings: Mutex<Vec<String>>,
     /// The record of each running handler, so at most `at_once` entries.
     running: Mutex<Vec<Position>>,
 }
@@ -68,6 +73,7 @@ impl<'a> Run<'a> {
             answered: AtomicBool::new(false),
             calls: AtomicU64::new(worker.config.calls_max.unwrap_or(u64::MAX)),
             blocked_reported: Mutex::new(None),
+            warnings: Mutex::new(Vec::new()),
             running: Mutex::new(Vec::new()),
         }
     }
@@ -76,7 +82,7 @@ impl<'a> Run<'a> {
     pub(super) async fn until<T, F: Future<Output = Result<(), Failed>>>(
         self,
         stop: impl Future<Output = T>,
-        handler: impl Fn(TakenRecord) -> F,
+        handler: impl Fn(String, TakenRecord) -> F,
     ) -> Result<(), CallError> {
         let loops = join_all((0..self.worker.config.at_once.max(1)).map(|_| self.work(&handler)));
         let stopped = async {
@@ -97,14 +103,16 @@ impl<'a> Run<'a> {
     /// handler. The outcome is reported as part of the request for the next record.
     async fn work<F: Future<Output = Result<(), Failed>>>(
         &self,
-        handler: &impl Fn(TakenRecord) -> F,
+        handler: &impl Fn(String, TakenRecord) -> F,
     ) -> Result<(), CallError> {
         let mut verdicts = Verdicts::default();
+        // The worker of the topic that `verdicts` belong to.
+        let mut source = Cow::Borrowed(self.worker);
         let outcome = loop {
             if *self.ending.borrow() || !self.reserve_call() {
                 break Ok(());
             }
-            let taken = self.next(&verdicts).await;
+            let taken = self.next(&source, &mut verdicts).await;
             let taken = match taken {
                 Some(Ok(taken)) => taken,
                 Some(Err(error)) if passes(&error) && self.answered.load(Ordering::Relaxed) => {
@@ -127,30 +135,32 @@ impl<'a> Run<'a> {
                 }
                 continue;
             };
+            if self.worker.has_selector() {
+                source = Cow::Owned(self.worker.for_topic(&taken.topic));
+            }
+            let ack_wait = Duration::from_millis(taken.ack_wait_ms);
             let pause;
-            (verdicts, pause) = self
-                .handle(record, Duration::from_millis(taken.ack_wait_ms), handler)
-                .await;
+            (verdicts, pause) = self.handle(&source, record, ack_wait, handler).await;
             if !pause.is_zero() {
-                self.back_off(&mut verdicts, pause).await;
+                self.back_off(&source, &mut verdicts, pause).await;
             }
         };
         if outcome.is_err() {
             self.ending.send_replace(true);
         }
-        let settled = self.settle(&verdicts).await;
+        let settled = self.settle(&source, &verdicts).await;
         outcome.and(settled)
     }
 
     /// Reports a handler's failure immediately, so that other workers can take the record. Then
     /// waits for `pause`.
-    async fn back_off(&self, verdicts: &mut Verdicts, pause: Duration) {
+    async fn back_off(&self, source: &Worker, verdicts: &mut Verdicts, pause: Duration) {
         if !verdicts.back.is_empty() {
             self.free_call();
         }
         // If reporting the outcome fails, keep `verdicts`, so that the next request reports the
         // outcome again.
-        if self.settle(verdicts).await.is_ok() {
+        if self.settle(source, verdicts).await.is_ok() {
             *verdicts = Verdicts::default();
         }
         if self.calls.load(Ordering::Relaxed) > 0 {
@@ -170,8 +180,24 @@ impl<'a> Run<'a> {
         self.calls.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Takes a record. Returns `None` if the worker stops before the response arrives.
-    async fn next(&self, verdicts: &Verdicts) -> Option<Result<Taken, CallError>> {
+    /// Reports `verdicts`, which are about the topic of `source`, and takes a record. Returns `None`
+    /// if the worker stops before the response arrives.
+    async fn next(
+        &self,
+        source: &Worker,
+        verdicts: &mut Verdicts,
+    ) -> Option<Result<Taken, CallError>> {
+        // A request for several topics cannot carry outcomes.
+        if self.worker.has_selector() {
+            if let Err(error) = self.settle(source, verdicts).await {
+                return Some(Err(error));
+            }
+            *verdicts = Verdicts::default();
+            if *self.ending.borrow() {
+                return None;
+            }
+        }
+
         let config = &self.worker.config;
         let is_brief = config.until_empty || !self.answered.load(Ordering::Relaxed);
         let wait = if is_brief {
@@ -188,8 +214,11 @@ impl<'a> Run<'a> {
         let taken = answer.and_then(|answer| Ok((answer.json::<Taken>()?, answer)));
         Some(match taken {
             Ok((taken, answer)) => {
-                if taken.records.is_empty() {
-                    self.report_if_blocked(&answer);
+                if (taken.records.is_empty() || self.worker.has_selector())
+                    && let Ok(notes) = answer.json::<Notes>()
+                {
+                    self.report_if_blocked(notes.blocked);
+                    self.report_warnings(notes.warnings);
                 }
                 if taken.records.is_empty()
                     && asked_at.elapsed() < wait / 2
@@ -206,8 +235,8 @@ impl<'a> Run<'a> {
     }
 
     /// Reports why the queue is blocked, if a response without records says that it is.
-    fn report_if_blocked(&self, answer: &Answer) {
-        let Some(blocked) = answer.json::<Idle>().ok().and_then(|idle| idle.blocked) else {
+    fn report_if_blocked(&self, blocked: Option<Blocked>) {
+        let Some(blocked) = blocked else {
             return;
         };
         if !self.is_report_due() {
@@ -223,6 +252,25 @@ impl<'a> Run<'a> {
         } else {
             tracing::warn!(%topic, %group, cause, %reason, "the work queue is blocked");
         }
+    }
+
+    /// Logs the warnings that the previous response did not have.
+    fn report_warnings(&self, warnings: Vec<String>) {
+        let mut logged = self
+            .warnings
+            .lock()
+            .expect("no code panics while it holds this");
+        if *logged == warnings {
+            return;
+        }
+
+        for warning in warnings.iter().filter(|new| !logged.contains(new)) {
+            match self.worker.warning_notice {
+                Some(notice) => notice(warning),
+                None => tracing::warn!(group = %self.worker.config.group, "{warning}"),
+            }
+        }
+        *logged = warnings;
     }
 
     /// Returns `true` at most once per `BLOCKED_INTERVAL`.
@@ -263,9 +311,10 @@ impl<'a> Run<'a> {
     /// the handler failed.
     async fn handle<F: Future<Output = Result<(), Failed>>>(
         &self,
+        source: &Worker,
         record: TakenRecord,
         ack_wait: Duration,
-        handler: &impl Fn(TakenRecord) -> F,
+        handler: &impl Fn(String, TakenRecord) -> F,
     ) -> (Verdicts, Duration) {
         let receipt = record.receipt.clone();
         if *self.ending.borrow() {
@@ -278,9 +327,9 @@ impl<'a> Run<'a> {
             );
         }
 
-        let WorkConfig { topic, group, .. } = &self.worker.config;
-        let position = (record.record.partition, record.record.offset);
-        if !self.reserve_handler(position) {
+        let WorkConfig { topic, group, .. } = &source.config;
+        let position = (topic.clone(), record.record.partition, record.record.offset);
+        if !self.reserve_handler(&position) {
             // Fail the attempt. A released record would come straight back, without end.
             let reason = "the handler of an earlier attempt is still running";
             tracing::warn!(%topic, %receipt, reason, "failed a redelivered record");
@@ -288,18 +337,18 @@ impl<'a> Run<'a> {
             return (Failed::from(reason).verdict(receipt), Duration::ZERO);
         }
 
-        let _renewal = Renewal::begin(self.worker, &receipt, ack_wait / 3);
+        let _renewal = Renewal::begin(source, &receipt, ack_wait / 3);
         let span = Span::process(topic, group, &record);
         // Call the handler inside the `async` block, so that `catch_unwind` also catches a panic
         // that occurs before the handler returns its future.
-        let handled = AssertUnwindSafe(async { handler(record).await }).catch_unwind();
+        let handled = AssertUnwindSafe(async { handler(topic.clone(), record).await }).catch_unwind();
         let outcome = tokio::select! {
             biased;
             outcome = span.around(handled) => outcome.unwrap_or_else(|payload| Err(Failed::panicked(&*payload))),
             () = self.grace_period_ended() => Err(Failed::release("the worker stopped")),
             () = self.timed_out() => Err(Failed::from("the handler was cancelled at its work timeout (`work_max`)")),
         };
-        self.free_handler(position);
+        self.free_handler(&position);
 
         match outcome {
             Ok(()) => (
@@ -315,7 +364,7 @@ impl<'a> Run<'a> {
                 }
                 let pause = failed.pause();
                 if let Some(delay) = failed.snooze_delay()
-                    && self.snooze(&receipt, delay).await
+                    && self.snooze(source, &receipt, delay).await
                 {
                     return (Verdicts::default(), pause);
                 }
@@ -326,7 +375,7 @@ impl<'a> Run<'a> {
 
     /// Notes that a handler starts for a record. Returns `false` if the record already has as many
     /// handlers as it may. A redelivery never gives one record all of the processing loops.
-    fn reserve_handler(&self, position: Position) -> bool {
+    fn reserve_handler(&self, position: &Position) -> bool {
         let other_loops = self.worker.config.at_once.saturating_sub(1);
         let handlers_max = other_loops.clamp(1, HANDLERS_PER_RECORD_MAX);
 
@@ -334,19 +383,19 @@ impl<'a> Run<'a> {
             .running
             .lock()
             .expect("no code panics while it holds this");
-        let has_room = running.iter().filter(|other| **other == position).count() < handlers_max;
+        let has_room = running.iter().filter(|other| *other == position).count() < handlers_max;
         if has_room {
-            running.push(position);
+            running.push(position.clone());
         }
         has_room
     }
 
-    fn free_handler(&self, position: Position) {
+    fn free_handler(&self, position: &Position) {
         let mut running = self
             .running
             .lock()
             .expect("no code panics while it holds this");
-        if let Some(index) = running.iter().position(|other| *other == position) {
+        if let Some(index) = running.iter().position(|other| other == position) {
             running.swap_remove(index);
         }
     }
@@ -363,10 +412,10 @@ impl<'a> Run<'a> {
     ///
     /// The snooze gets a request of its own, so that a cluster that does not support it rejects
     /// nothing else. As for other outcomes, the worker keeps trying during an outage.
-    async fn snooze(&self, receipt: &str, delay: Duration) -> bool {
+    async fn snooze(&self, source: &Worker, receipt: &str, delay: Duration) -> bool {
         let receipts = [receipt.to_owned()];
         loop {
-            let Err(error) = self.worker.snooze(&receipts, delay).await else {
+            let Err(error) = source.snooze(&receipts, delay).await else {
                 return true;
             };
             if error.problem_code() == Some(ProblemCode::ReceiptExpired) {
@@ -374,7 +423,7 @@ impl<'a> Run<'a> {
                 return true;
             }
             if !passes(&error) || *self.ending.borrow() {
-                let topic = &self.worker.config.topic;
+                let topic = &source.config.topic;
                 tracing::warn!(%topic, %receipt, %error, "could not snooze a record, so it is retried after \
                     the same delay, which counts as an attempt");
                 return false;
@@ -392,15 +441,27 @@ impl<'a> Run<'a> {
     }
 
     /// Reports the outcome of the last record.
-    async fn settle(&self, verdicts: &Verdicts) -> Result<(), CallError> {
+    async fn settle(&self, source: &Worker, verdicts: &Verdicts) -> Result<(), CallError> {
         if verdicts.is_empty() {
             return Ok(());
         }
-        match self.worker.ack(verdicts).await {
+        match source.ack(verdicts).await {
             Ok(_) => Ok(()),
             Err(error) => match error.problem() {
                 Some(problem) if problem.code() == ProblemCode::ReceiptExpired => {
                     self.tell_refused(&problem.refused);
+                    Ok(())
+                }
+                // Losing one of several topics does not stop the worker.
+                Some(problem)
+                    if self.worker.has_selector()
+                        && matches!(
+                            problem.code(),
+                            ProblemCode::TopicNotFound | ProblemCode::Forbidden
+                        ) =>
+                {
+                    let topic = &source.config.topic;
+                    tracing::warn!(%topic, %error, "could not report the outcome of a record");
                     Ok(())
                 }
                 _ => Err(error),
