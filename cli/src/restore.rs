@@ -271,10 +271,13 @@ impl<'a> Restore<'a> {
             failures.extend(failed);
             self.can_continue().await.then_some(())?;
         }
+        // Only now, because a queue that is being restored would otherwise get their defaults.
+        let admin = self.client.admin();
+        queues::store_selectors(&admin, self.manifest, failures).await;
+
         // Restore tenants and grants last. If grants were restored earlier, applications could
         // publish to a topic that is still being restored. If tenants were restored earlier, their
         // quotas could reject the restored records.
-        let admin = self.client.admin();
         let mut restored = Restored {
             topics,
             groups: restored_groups.len(),

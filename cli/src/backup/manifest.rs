@@ -8,6 +8,7 @@ use crate::exit::Failure;
 use pubsub_core::backup::chunks::Chunk;
 use pubsub_core::control::image::TopicConfig;
 use pubsub_core::ids::{ClusterId, GroupId, Offset, TopicId};
+use pubsub_core::selector::Selector;
 use pubsub_core::wire::admin::TopicDescription;
 use pubsub_core::wire::work::WorkSettings;
 use serde::{Deserialize, Serialize};
@@ -172,6 +173,10 @@ pub(crate) struct SavedGroup {
     /// The work queue settings for each topic that the group uses as a queue.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) work: Vec<WorkSettings>,
+    /// The group's selectors with their default settings, oldest first. They need an extended
+    /// format.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) selectors: Vec<WorkSettings>,
 }
 
 /// A group's committed offset in one partition.
@@ -357,6 +362,9 @@ impl Manifest {
             self.topics.retain(|topic| names.contains(&topic.name));
             self.grants = None;
             self.tenants = None;
+            for group in &mut self.groups {
+                group.selectors.retain(|saved| selects_any(saved, names));
+            }
         }
         self.drop_lost_positions();
         Ok(())
@@ -372,8 +380,9 @@ impl Manifest {
                 .work
                 .retain(|work| self.topics.iter().any(|topic| topic.name == work.topic));
         }
-        self.groups
-            .retain(|group| !group.positions.is_empty() || !group.work.is_empty());
+        self.groups.retain(|group| {
+            !group.positions.is_empty() || !group.work.is_empty() || !group.selectors.is_empty()
+        });
     }
 
     /// Renames the backup's only topic. A queue that uses the default dead-letter topic switches to
@@ -383,6 +392,8 @@ impl Manifest {
             .iter_mut()
             .for_each(|topic| name.clone_into(&mut topic.name));
         for group in &mut self.groups {
+            // They are about the topics with the original names.
+            group.selectors.clear();
             group
                 .positions
                 .iter_mut()
@@ -430,6 +441,12 @@ impl Manifest {
             .iter()
             .flat_map(|topic| topic.logs.iter().map(move |log| (topic, log)))
     }
+}
+
+/// Returns whether a saved selector matches one of `topics`.
+fn selects_any(saved: &WorkSettings, topics: &[String]) -> bool {
+    let selector = saved.topic.parse::<Selector>();
+    selector.is_ok_and(|selector| topics.iter().any(|name| selector.rank(name).is_some()))
 }
 
 #[cfg(test)]

@@ -3,13 +3,29 @@
 //! Dead letters are written with the grants of whoever chose their topic. That principal is restored
 //! too, because revoking its grants would otherwise no longer stop the dead letters.
 
-use crate::backup::Manifest;
+use crate::backup::{Failures, Manifest};
 use crate::signals::say;
 use pubsub_client::admin::Admin;
 use pubsub_client::transport::CallError;
 use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::work::WorkSettings;
+
+/// Stores the groups' selectors. The restored queues keep their own settings, and every topic
+/// without a committed offset starts at its beginning.
+pub(super) async fn store_selectors(admin: &Admin, manifest: &Manifest, failures: &mut Failures) {
+    for group in &manifest.groups {
+        let name = group.group.as_str();
+        for saved in &group.selectors {
+            let mut request = saved.clone();
+            request.defaults_only = true;
+            if let Err(error) = configure(admin, manifest, name, &request).await {
+                let subject = format!("group {name}, topics {}", saved.topic);
+                failures.add_about(subject, error.into());
+            }
+        }
+    }
+}
 
 /// Applies a queue's saved settings. Warns if the queue's dead letters depend on a principal that
 /// cannot be restored.
@@ -40,7 +56,7 @@ pub(super) async fn configure(
     }
     admin.configure_group(group, &request).await?;
 
-    let Some(to) = &saved.dead_letter_topic else {
+    let Some(to) = saved.dead_letter_topic.as_ref().filter(|to| !to.is_empty()) else {
         return Ok(());
     };
     let is_compacted = || {
