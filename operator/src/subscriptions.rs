@@ -12,6 +12,7 @@
 
 mod names;
 mod plan;
+mod selected;
 mod status;
 
 use crate::brokers::Brokers;
@@ -288,6 +289,21 @@ async fn reconcile_one(
 /// Applies the declared settings to a group if they differ, and returns the group's progress.
 async fn bring(brokers: &Brokers, wanted: &Wanted) -> Result<Outcome, CallError> {
     let mut group = brokers.group(&wanted.group.name).await?;
+    if let Some(selected) = &wanted.selected {
+        let settings = &wanted.settings;
+        if !selected.is_met_by(settings, group.as_ref()) {
+            brokers.configure(&wanted.group.name, settings).await?;
+            info!(
+                group = wanted.group.name,
+                topics = settings.topic,
+                "settings applied to the brokers"
+            );
+            group = brokers.group(&wanted.group.name).await?;
+        }
+        let progress = selected.progress(&wanted.group, settings, group.as_ref());
+        return Ok(Outcome::Taking(progress));
+    }
+
     let work = match wanted.met_by(group.as_ref()) {
         Some(work) => work,
         None => {

@@ -75,10 +75,12 @@ use serde::{Deserialize, Serialize};
 #[x_kube(
     validation = Rule::new("!has(self.deadLetterTopic) || has(self.topicNamespace) || self.deadLetterTopic != self.topic")
         .message("deadLetterTopic must be another Topic: the group would receive its own dead letters"),
+    validation = Rule::new("!(self.topic.contains('*') || self.topic.contains(',')) || !(has(self.topicNamespace) || has(self.deadLetterRetention))")
+        .message("a pattern or a list of topics cannot be combined with topicNamespace or deadLetterRetention"),
 )]
 pub struct SubscriptionSpec {
-    /// Name of the Topic whose records the workers process.
-    #[schemars(length(min = 1, max = 253))]
+    /// Name of the Topic whose records the workers process, or a comma-separated list of such names and of patterns, such as urgent,orders.*. A pattern matches the names of topics on the brokers, in a tenant after its prefix. Topics that match later get the settings before their first job.
+    #[schemars(length(min = 1, max = 1024))]
     pub topic: String,
     /// Namespace of that Topic, if it is not this one. Only a tenant can set it, and only for a topic that a grant lets it read.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -2,6 +2,7 @@
 //! no IO.
 
 use super::names::{self, Known};
+use super::selected::Selected;
 use super::status::{Group, Outcome, Progress};
 use crate::controller::objects::Key;
 use crate::crd::subscription::{DeadLetters, FilterCondition, Subscription};
@@ -28,6 +29,8 @@ pub(super) struct Wanted {
     pub(super) settings: WorkSettings,
     /// How many partitions the topic has.
     pub(super) partitions: usize,
+    /// Set if the spec has a pattern or a list of topics.
+    pub(super) selected: Option<Selected>,
 }
 
 /// The key by which `Subscription` objects conflict: two objects conflict if their keys are equal.
@@ -99,7 +102,14 @@ pub(super) fn plan(
         );
         return Err(Outcome::Refused("GroupConflict", text));
     }
-    let topic = known.source(object)?;
+    let selected = Selected::of(object, known)?;
+    let (topic, partitions) = match &selected {
+        Some(selected) => (selected.selector.to_string(), 0),
+        None => {
+            let topic = known.source(object)?;
+            (topic.name.clone(), topic.partition_count)
+        }
+    };
     let dead_letters = spec
         .dead_letter_topic
         .as_deref()
@@ -123,7 +133,7 @@ pub(super) fn plan(
         equals: equals.clone(),
         prefix: prefix.clone(),
     };
-    let mut settings = WorkSettings::new(topic.name.clone());
+    let mut settings = WorkSettings::new(topic);
     settings.max_attempts = Some(spec.max_attempts);
     settings.ack_wait_ms = Some(ack_wait_ms);
     settings.dead_letter_topic = Some(
@@ -146,11 +156,17 @@ pub(super) fn plan(
     settings.backoff_jitter_percent = Some(spec.backoff_jitter_percent);
     settings.rate_limit = Some(spec.rate_limit);
     settings.rate_period_ms = Some(delay_ms("ratePeriod", &spec.rate_period)?);
-    let mut settings = settings.without_new_defaults();
+    if selected.is_some() {
+        // Brokers that know selectors know all settings.
+        settings.dead_letters.get_or_insert(DeadLetterMode::Own);
+    } else {
+        settings = settings.without_new_defaults();
+    }
     settings.paused = spec.paused;
     Ok(Wanted {
         group,
-        partitions: topic.partition_count,
+        partitions,
+        selected,
         settings,
     })
 }

@@ -336,3 +336,38 @@ async fn slips_are_refused_when_a_subscription_is_applied() {
     });
     assert_eq!(get(&space, "plain").await.unwrap()["spec"], filled);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a control plane: make operator"]
+async fn a_subscription_with_a_pattern_configures_a_topic_that_is_created_later() {
+    let space = space("pattern").await;
+    let cluster = CLUSTER.get().await;
+    let _operator = Operator::of(
+        &space,
+        "operator-0",
+        &cluster,
+        &[("PUBSUB_RESYNC_SECONDS", "1")],
+    );
+    let group = unique("mailers");
+    let pattern = format!("{group}.*");
+    let mut spec = json!({"topic": pattern, "group": group, "maxAttempts": 3});
+    apply(&space, "mailers", &spec).await.unwrap();
+    until(&space, "mailers", "Ready", |status| {
+        status["topicName"] == pattern
+    })
+    .await;
+
+    let topic = format!("{group}.eu");
+    let declared = json!({"topicName": topic});
+    space.apply("orders", &declared).await.unwrap();
+    eventually("the topic has a queue", 2 * TOPIC_DEADLINE, async || {
+        let queue = work(&cluster, &group, &topic).await;
+        ensure!(queue["max_attempts"] == 3, "{queue}");
+        Ok(())
+    })
+    .await;
+
+    spec["topicNamespace"] = json!("other");
+    let refused = apply(&space, "mailers", &spec).await.unwrap_err();
+    assert!(format!("{refused:#}").contains("cannot be combined"));
+}

@@ -3,6 +3,7 @@ use super::*;
 use crate::fixtures::{subscription, topic};
 use pubsub_core::group::work::Settings;
 use pubsub_core::wire::error::Problem;
+use pubsub_core::wire::work::SelectorStatus;
 use serde_json::{Value, json};
 
 /// Returns a view of the brokers in which `Topic` objects of namespace `n` own topics of two
@@ -381,4 +382,44 @@ fn a_failure_says_what_to_do() {
         failed(&error),
         Outcome::Unknown("BrokersUnreachable", _)
     ));
+}
+
+#[test]
+fn a_selector_names_topics_and_is_met_once_it_is_stored_and_they_have_queues() {
+    let wanted = wanted(&json!({"topic": "orders,mail.*", "maxAttempts": 3}));
+    assert_eq!(wanted.settings.topic, "shop.orders,mail.*");
+    let selected = wanted.selected.as_ref().unwrap();
+    let stored = SelectorStatus::new(selected.selector.clone(), &wanted.settings);
+
+    let mut found = group(&[working_on("shop.orders")], &[(0, Some(4))], &[]);
+    assert!(!selected.is_met_by(&wanted.settings, Some(&found)));
+    found.selectors = vec![stored.clone()];
+    assert!(selected.is_met_by(&wanted.settings, Some(&found)));
+    let progress = selected.progress(&wanted.group, &wanted.settings, Some(&found));
+    assert_eq!((progress.unfinished, progress.out), (Some(4), 2));
+
+    let mut without_queue = group(&[], &[], &[]);
+    without_queue.selectors = vec![stored];
+    assert!(!selected.is_met_by(&wanted.settings, Some(&without_queue)));
+}
+
+#[test]
+fn a_pattern_stays_inside_its_tenant_or_namespace() {
+    let object = subscription("mailers", 0, &json!({"topic": "*"}));
+    let mut known = owned(&[]);
+    let other = Key {
+        namespace: "other".to_owned(),
+        name: "orders".to_owned(),
+    };
+    let foreign = TopicDescription {
+        name: "other.orders".to_owned(),
+        ..topic(2, 3)
+    };
+    known.owned.insert(other, foreign);
+    let (reason, _) = refused(plan(&object, &Firsts::default(), &known));
+    assert_eq!(reason, "NotGranted");
+
+    known.tenancy = std::sync::Arc::new(crate::fixtures::tenancy());
+    let planned = plan(&object, &Firsts::default(), &known).unwrap();
+    assert_eq!(planned.settings.topic, "n.*");
 }
