@@ -11,7 +11,9 @@ pub mod moment;
 pub mod purge;
 pub mod rebalance;
 pub mod redrive;
+pub mod selected;
 pub mod tenants;
+pub mod tokens;
 pub mod transactions;
 pub mod work;
 

@@ -111,10 +111,20 @@ async fn run_part(
 
     match part {
         "capacity" => {
-            broadcast::capacity(pubsub, audience::Transport::Http1, sizes.http1_streams, report)
-                .await?;
-            broadcast::capacity(pubsub, audience::Transport::Http2, sizes.http2_streams, report)
-                .await
+            broadcast::capacity(
+                pubsub,
+                audience::Transport::Http1,
+                sizes.http1_streams,
+                report,
+            )
+            .await?;
+            broadcast::capacity(
+                pubsub,
+                audience::Transport::Http2,
+                sizes.http2_streams,
+                report,
+            )
+            .await
         }
         "memory" => broadcast::memory(systems, sizes.idle_connections, rounds, report).await,
         "broadcast" => {

@@ -129,13 +129,13 @@ fn published_to(request: &Request) -> Option<String> {
 }
 
 /// Returns the client API of a broker.
-pub(crate) fn api(service: Service, origins: Origins) -> Api {
+pub(crate) fn api(service: Service, origins: Origins, max_streams: usize) -> Api {
     // Build the index of route properties now, so that the first request does not wait for it.
     LazyLock::force(&ROUTES);
 
     let cluster = service.cluster_id();
     let access = service.access().clone();
-    let app = App::new(service.clone());
+    let app = App::new(service.clone(), max_streams);
     let routes = Router::from(router(openapi::all_routes()));
     let routes = Router::from(router(ui::routes()))
         .merge(routes.clone())

@@ -69,7 +69,12 @@ impl Listeners {
         })
     }
 
-    pub(crate) fn api(&self, service: &Service, named: Vec<String>, max_streams: usize) -> http::Api {
+    pub(crate) fn api(
+        &self,
+        service: &Service,
+        named: Vec<String>,
+        max_streams: usize,
+    ) -> http::Api {
         let origins = http::Origins {
             named,
             api_base: self.api_base.clone(),

@@ -12,10 +12,12 @@ pub(crate) mod dead_letters;
 mod dedup;
 pub(crate) mod delayed;
 pub(crate) mod describe;
+mod end_users;
 pub(crate) mod error;
 pub(crate) mod events;
 pub(crate) mod fetch;
 pub(crate) mod groups;
+mod holdings;
 mod levels;
 pub(crate) mod lookup;
 pub(crate) mod members;
@@ -23,6 +25,7 @@ pub(crate) mod memory;
 pub(crate) mod monitoring;
 pub(crate) mod offsets;
 pub(crate) mod page;
+mod patterns;
 mod peer_handlers;
 mod peer_requests;
 pub(crate) mod poll;
@@ -34,6 +37,7 @@ mod rebalance;
 mod recovery;
 pub(crate) mod redrive;
 mod retention;
+mod scan;
 mod selection;
 pub(crate) mod session;
 pub(crate) mod stream;
@@ -77,6 +81,8 @@ pub(crate) struct ServiceState {
     matches: selection::Matches,
     pub(crate) memory: Memory,
     quotas: quotas::Quotas,
+    /// How much each end user has scanned.
+    scans: end_users::scans::Scans,
     /// The pages of progress that running backups have not requested yet.
     progress_pages: backup::progress::KeptPages,
     /// Summarizes this broker's groups for the console.
@@ -96,7 +102,10 @@ impl Service {
         let id = broker.id();
         let members = Members::spawn(broker.clone());
         let group_reporter = console::groups::spawn_reporter(broker.clone());
-        let memory = Memory::new(broker.inner.metrics.stalled_connections_closed.clone());
+        let memory = Memory::with_tenants(
+            broker.inner.metrics.stalled_connections_closed.clone(),
+            broker.inner.control.images.clone(),
+        );
         Self(Arc::new(ServiceState {
             broker,
             id,
@@ -107,6 +116,7 @@ impl Service {
             tails: tails::Tails::default(),
             matches: selection::Matches::default(),
             quotas: quotas::Quotas::default(),
+            scans: end_users::scans::Scans::default(),
             progress_pages: backup::progress::KeptPages::default(),
             group_reporter,
             memory,

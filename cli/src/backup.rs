@@ -44,7 +44,7 @@ use pubsub_client::transport::CallError;
 use pubsub_core::backup::CURSOR_MAX;
 use pubsub_core::ids::{GroupId, TopicId};
 use pubsub_core::wire::error::ProblemCode;
-use pubsub_core::wire::work::{WorkSettings, WorkStatus};
+use pubsub_core::wire::work::{SelectorStatus, WorkSettings, WorkStatus};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -375,7 +375,8 @@ async fn plan(client: &Client, args: &BackupArgs) -> Result<Manifest, Failure> {
 
     let mut queues = manifest.groups.iter().flat_map(|group| &group.work);
     let mut configs = manifest.topics.iter().map(|topic| &topic.config);
-    if queues.any(is_extended_queue) || configs.any(is_extended_topic) {
+    let has_selectors = manifest.groups.iter().any(|it| !it.selectors.is_empty());
+    if has_selectors || queues.any(is_extended_queue) || configs.any(is_extended_topic) {
         manifest.extend_format();
     }
     Ok(manifest)
@@ -390,8 +391,8 @@ async fn groups(
     let admin = client.admin();
     let mut groups = Vec::new();
     for group in admin.groups().await?.groups {
-        let (positions, work) = match admin.group_status(&group.group_id).await {
-            Ok(found) => (found.partitions, found.work),
+        let (positions, work, selectors) = match admin.group_status(&group.group_id).await {
+            Ok(found) => (found.partitions, found.work, found.selectors),
             // The group was deleted after it was listed.
             Err(error) if error.problem_code() == Some(ProblemCode::GroupNotFound) => continue,
             Err(error) if error.problem_code() == Some(ProblemCode::ValidationFailed) => {
@@ -412,7 +413,15 @@ async fn groups(
         });
         let name = GroupId::try_from(group.group_id.as_str());
         let name = name.map_err(|error| Failure::local(error.to_string()))?;
+        let selectors = selectors.iter().map(SelectorStatus::settings);
+        let selectors = selectors.collect::<Result<_, _>>().map_err(|error| {
+            Failure::local(format!(
+                "group {name} has settings that this program can't save: {error}"
+            ))
+            .hint("use the `pubsub` version of the brokers")
+        })?;
         groups.push(SavedGroup {
+            selectors,
             group: name,
             positions: positions.collect(),
             work: work

@@ -290,7 +290,9 @@ fn describe(group: &GroupStatus) -> String {
     let work: String = group
         .work
         .iter()
-        .map(|work| format!("\n\n{}", set::shown(work)))
+        .map(set::shown)
+        .chain(group.selectors.iter().map(set::shown_selector))
+        .map(|text| format!("\n\n{text}"))
         .collect();
     let totals = totals(group);
     let notes = group.assignment.as_ref().map(notes).unwrap_or_default();

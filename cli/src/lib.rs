@@ -77,7 +77,7 @@ async fn command_of(command: Command) -> Result<(), Failure> {
         Command::Grant(command) => grant::run(command).await,
         Command::Tenant(command) => tenant::run(command).await,
         Command::Quota(command) => quota::run(command).await,
-        Command::Token(args) => token::run(args),
+        Command::Token(args) => token::run(args).await,
         Command::Publish(args) => publish::run(args).await,
         Command::Delayed(command) => delayed::run(command).await,
         Command::Subscribe(args) => subscribe::run(args).await,

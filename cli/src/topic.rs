@@ -382,8 +382,8 @@ async fn create(args: CreateArgs) -> Result<(), Failure> {
     let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
     let created = admin.ensure_topic(&request, &guard).await?;
 
-    // Only the response to a change has warnings, such as for a misspelt group. This change alters
-    // nothing, and the topic exists even if it fails.
+    // `TopicCreated` has no field for warnings, such as for a misspelt group, so get them from a
+    // change that alters nothing. The topic exists even if that change fails.
     if request.retention_groups.is_some() {
         let same = TopicPatch::default().with_retention_groups(request.retention_groups.clone());
         if let Ok(altered) = admin.patch_topic(&request.name, &same, &guard).await {

@@ -52,6 +52,7 @@ pub mod retry;
 mod spans;
 mod tenants;
 pub mod ticket;
+mod tokens;
 pub mod trace;
 mod transactions;
 pub mod transport;

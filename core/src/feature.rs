@@ -73,6 +73,11 @@ pub enum Feature {
     ExtendedJobControl,
     /// A tenant can have quotas on groups and pools, and bounds on its topics' replication factor.
     ExtendedQuotas,
+    /// Brokers restrict a request that has a token for end users, in every access mode.
+    EndUserTokens,
+    /// Workers can take from several topics, and coordinators store the selectors of groups and
+    /// consumers.
+    Selectors,
     /// Dead letters can be discarded. A broker that supports this also reports which dead letters a
     /// redrive leaves out, at any feature level.
     Discard,
@@ -110,7 +115,9 @@ impl Feature {
             | Self::TopicExtras
             | Self::Transactions => 8,
             Self::Discard
+            | Self::EndUserTokens
             | Self::Notices
+            | Self::Selectors
             | Self::GroupReports
             | Self::GroupRetention
             | Self::ExtendedJobControl

@@ -72,6 +72,10 @@ pub struct JoinTopic {
     /// The client details of a Kafka member. Requires `Feature::KafkaGroups`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub profile: Option<Profile>,
+    /// Whether to balance the member's partitions across its topics, instead of giving it the same
+    /// partition numbers in each. Requires `Feature::Selectors`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub spread: bool,
 }
 
 /// The fields of [`GroupRequest::Commit`].

@@ -56,6 +56,10 @@ pub enum Invariant {
     /// A redriven copy is reserved for the group in which its job failed. A record that inherits
     /// the copy's headers is not.
     W4,
+    /// With priorities, a job is delivered only if no earlier topic has one that could be.
+    W5,
+    /// A topic that matches a stored selector later is read from its beginning.
+    W6,
     /// An acknowledged delayed record that is not cancelled is stored in its topic exactly once, and
     /// not before it is due.
     L1,

@@ -34,11 +34,19 @@ impl EventStream {
     /// # Errors
     /// When the request fails or the status is not 200.
     pub async fn open(url: &str, last_id: &str) -> anyhow::Result<Self> {
+        Self::open_with(&Http::new(), url, last_id).await
+    }
+
+    /// Like [`Self::open`], with a client that many streams can share.
+    ///
+    /// # Errors
+    /// When the request fails or the status is not 200.
+    pub async fn open_with(http: &Http, url: &str, last_id: &str) -> anyhow::Result<Self> {
         let mut content = Content::default().with("accept", "text/event-stream");
         if !last_id.is_empty() {
             content = content.with("Last-Event-ID", last_id);
         }
-        let response = Http::new().stream(url, content).await?;
+        let response = http.stream(url, content).await?;
         let status = response.status();
         if status != 200 {
             bail!("{url} -> {status} {}", response.text().await?);

@@ -313,6 +313,12 @@ async fn the_guide_to_work_queues_works() {
 }
 
 #[tokio::test]
+async fn the_guide_to_wildcards_works() {
+    let cluster = Cluster::ready(Settings::default()).await;
+    run_document(&cluster, "docs/guides/wildcards.md").await;
+}
+
+#[tokio::test]
 async fn the_guide_to_tracing_works() {
     let cluster = Cluster::ready(Settings::default()).await;
     run_document(&cluster, "docs/guides/tracing.md").await;

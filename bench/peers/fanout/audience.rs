@@ -69,7 +69,10 @@ impl Audience {
 
         let subscriptions = (0..size).map(|index| {
             let shared = connections.get(index / STREAMS_PER_CONNECTION);
-            tokio::time::timeout(TIMEOUT, subscribe(transport, address, shared, source(index)))
+            tokio::time::timeout(
+                TIMEOUT,
+                subscribe(transport, address, shared, source(index)),
+            )
         });
         let mut subscriptions =
             futures::stream::iter(subscriptions).buffer_unordered(CONNECTING_MAX);

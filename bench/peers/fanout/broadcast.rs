@@ -57,13 +57,19 @@ pub(super) async fn memory(
         for index in turns(systems.len(), round) {
             let system = systems[index];
             let each = kib_per_connection(system, connections).await?;
-            eprintln!("memory, round {round}/{rounds}: {}: {each:.1} KiB", system.name);
+            eprintln!(
+                "memory, round {round}/{rounds}: {}: {each:.1} KiB",
+                system.name
+            );
             kib[index].push(each);
         }
     }
 
     for (index, (system, kib)) in systems.iter().zip(kib).enumerate() {
-        let name = format!("Memory per idle connection of {connections}, KiB: {}", system.name);
+        let name = format!(
+            "Memory per idle connection of {connections}, KiB: {}",
+            system.name
+        );
         let figure = Figure::new(name, median(kib));
         report.add(if index == 0 {
             figure.at_most(32.0).goal(12.0)
@@ -161,6 +167,9 @@ async fn us_per_delivery(
     }
 
     let spent = Threads::read(&pids).total_since(&before, "");
-    ensure!(!spent.is_zero(), "/proc has no CPU time of the server's threads");
+    ensure!(
+        !spent.is_zero(),
+        "/proc has no CPU time of the server's threads"
+    );
     Ok(spent.as_secs_f64() * 1e6 / (records * subscribers) as f64)
 }

@@ -51,7 +51,8 @@ pub(super) async fn run(
     let survivors = SURVIVORS.map(|index| target.cluster.address(index));
 
     // Nothing is published before all streams have started, so each must receive its whole key.
-    let followers = Followers::open(&target.topic, load.streams, &victim, survivors.clone()).await?;
+    let followers =
+        Followers::open(&target.topic, load.streams, &victim, survivors.clone()).await?;
     let started = followers.wait(TIMEOUT, |_, it| it.is_started).await;
     ensure!(started, "a stream received no event id");
 
@@ -73,7 +74,9 @@ pub(super) async fn run(
     target.cluster.kill(VICTIM)?;
 
     // Streams that do not resume or that miss records show in the figures.
-    followers.wait(TIMEOUT, |_, it| it.resumed_at.is_some()).await;
+    followers
+        .wait(TIMEOUT, |_, it| it.resumed_at.is_some())
+        .await;
     sleep(load.time).await;
     let published = publisher.stop().await?;
     sleep(SETTLING).await;
@@ -94,7 +97,10 @@ pub(super) async fn run(
     };
     report_resumption(&timeline, &histories, report);
     report_faults(&histories, &log, report);
-    report.add(Figure::count("Failover: failed publishes", published.failures));
+    report.add(Figure::count(
+        "Failover: failed publishes",
+        published.failures,
+    ));
     report_latency(&timeline, &histories, stalled_readers, report);
 
     let logged: usize = log.iter().map(BTreeSet::len).sum();
@@ -145,7 +151,11 @@ async fn read_log(target: &Target, keys: usize) -> anyhow::Result<Vec<BTreeSet<R
                     log[index].insert(Record::parse(record)?);
                 }
             }
-            if next >= page["high_watermark"].as_u64().context("no high watermark")? {
+            if next
+                >= page["high_watermark"]
+                    .as_u64()
+                    .context("no high watermark")?
+            {
                 break;
             }
         }
@@ -179,11 +189,17 @@ fn report_faults(histories: &[History], log: &[BTreeSet<Record>], report: &mut R
     }
 
     let records: usize = log.iter().map(BTreeSet::len).sum();
-    report.add(Figure::count("Failover: records compared with the log", records));
+    report.add(Figure::count(
+        "Failover: records compared with the log",
+        records,
+    ));
     for (name, count) in [
         ("Failover: missing records", faults.gaps),
         ("Failover: duplicates", faults.duplicates),
-        ("Failover: records out of order or of another key", faults.misplaced),
+        (
+            "Failover: records out of order or of another key",
+            faults.misplaced,
+        ),
     ] {
         report.add(Figure::count(name, count).at_most(0.0));
     }

@@ -73,9 +73,16 @@ pub(super) async fn publish_latency(
     let ratio = median_ratio(&with, &without);
     let name = format!("Publish p99 at {}/s", load.rate);
     let loaded = format!("{name} with {} keyed streams", load.streams);
-    report.add(Figure::new(format!("{name} without streams, ms"), median(without)));
+    report.add(Figure::new(
+        format!("{name} without streams, ms"),
+        median(without),
+    ));
     report.add(Figure::new(format!("{loaded}, ms"), median(with)));
-    report.add(Figure::new(format!("{loaded} ÷ none"), ratio).at_most(2.0).goal(1.2));
+    report.add(
+        Figure::new(format!("{loaded} ÷ none"), ratio)
+            .at_most(2.0)
+            .goal(1.2),
+    );
     Ok(())
 }
 

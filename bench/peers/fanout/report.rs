@@ -112,7 +112,11 @@ pub(super) fn turns(count: usize, round: u32) -> Vec<usize> {
 /// Divides the values of each round, and returns the median.
 pub(super) fn median_ratio(dividends: &[f64], divisors: &[f64]) -> f64 {
     let rounds = dividends.iter().zip(divisors);
-    median(rounds.map(|(dividend, divisor)| dividend / divisor).collect())
+    median(
+        rounds
+            .map(|(dividend, divisor)| dividend / divisor)
+            .collect(),
+    )
 }
 
 pub(super) fn p99_ms(latencies: Vec<Duration>) -> f64 {

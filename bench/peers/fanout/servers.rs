@@ -40,7 +40,11 @@ impl Single {
         let publisher = until(async || Publisher::open(system.kind, &address).await)
             .await
             .with_context(|| {
-                format!("{} is not ready; it logged:\n{}", system.name, cluster.logs())
+                format!(
+                    "{} is not ready; it logged:\n{}",
+                    system.name,
+                    cluster.logs()
+                )
             })?;
         Ok(Self { cluster, publisher })
     }
@@ -63,7 +67,10 @@ impl Single {
             Transport::Http1 | Transport::Http2 => format!("/topics/{TOPIC}/stream?from=latest"),
             Transport::Nats => TOPIC.to_owned(),
         };
-        Audience::open(transport, &self.cluster.address(0), size, |_| source.clone()).await
+        Audience::open(transport, &self.cluster.address(0), size, |_| {
+            source.clone()
+        })
+        .await
     }
 
     pub(super) async fn publish(&mut self) -> anyhow::Result<()> {
@@ -115,5 +122,13 @@ impl Publisher {
 /// Starts three brokers with a topic that has a replica on each.
 pub(super) async fn replicated(system: &System) -> anyhow::Result<Target> {
     let cluster = Rc::new(Cluster::start(system)?);
-    Target::create(system, cluster, Protocol::Http, PARTITIONS, Via::Leader, &[]).await
+    Target::create(
+        system,
+        cluster,
+        Protocol::Http,
+        PARTITIONS,
+        Via::Leader,
+        &[],
+    )
+    .await
 }

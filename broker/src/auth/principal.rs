@@ -108,7 +108,12 @@ impl Principal {
     pub(crate) fn name(&self) -> String {
         match (self, self.identity()) {
             (_, Some(subject)) => subject.to_string(),
-            (Self::EndUser { known: Ok(user), .. }, None) => user.name().to_string(),
+            (
+                Self::EndUser {
+                    known: Ok(user), ..
+                },
+                None,
+            ) => user.name().to_string(),
             (Self::System, None) => "system".to_owned(),
             _ => "anonymous".to_owned(),
         }

@@ -132,6 +132,9 @@ pub(crate) async fn export_progress(
         for letters in page.progress.iter_mut().flat_map(|it| &mut it.redriven) {
             letters.discarded = Marks::default();
         }
+        for progress in &mut page.progress {
+            progress.selectors.clear();
+        }
     }
     Ok(Json(page))
 }

@@ -8,6 +8,9 @@ use axum::response::{Html, IntoResponse, Response};
 use http::{HeaderValue, Method, header};
 use pubsub_core::wire::client::{PublishedBatch, PublishedMany};
 use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::wire::selected::{
+    PolledTopics, SubscribeTopics, SubscribedTopics, UnsubscribeTopics, UnsubscribedTopics,
+};
 use serde_json::Value;
 use std::sync::LazyLock;
 use utoipa::OpenApi;
@@ -22,7 +25,7 @@ use utoipa::openapi::{ObjectBuilder, Ref, RefOr, Schema, Type};
     ),
     servers((url = "/v1", description = "This broker, with the version prefix"), (url = "/", description = "This broker, without the \
         version prefix")),
-    components(schemas(PublishedMany, PublishedBatch))
+    components(schemas(PolledTopics, SubscribeTopics, SubscribedTopics, UnsubscribeTopics, UnsubscribedTopics, PublishedMany, PublishedBatch))
 )]
 struct Api;
 
@@ -40,6 +43,7 @@ static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
     let mut document = Api::openapi().merge_from(router(routes).into_openapi());
     answers::complete(&mut document, &index);
     complete_taken(&mut document);
+    complete_commit(&mut document);
     document
         .to_pretty_json()
         .expect("a document of strings and numbers")
@@ -61,6 +65,23 @@ fn complete_taken(document: &mut utoipa::openapi::OpenApi) {
 
         let blocked = RefOr::Ref(Ref::from_schema_name("Blocked"));
         taken.properties.insert("blocked".to_owned(), blocked);
+    }
+}
+
+/// Adds `topic_id` to the schema of the body of `POST /commit`. The released type `CommitRequest`
+/// cannot have it.
+fn complete_commit(document: &mut utoipa::openapi::OpenApi) {
+    let commit = document
+        .components
+        .as_mut()
+        .and_then(|components| components.schemas.get_mut("CommitRequest"));
+    if let Some(RefOr::T(Schema::Object(commit))) = commit {
+        let about = "The topic's id, a UUID. The commit fails with TOPIC_NOT_FOUND if the topic \
+            has since been deleted and recreated.";
+        let id = ObjectBuilder::new()
+            .schema_type(Type::String)
+            .description(Some(about));
+        commit.properties.insert("topic_id".to_owned(), id.into());
     }
 }
 

@@ -17,7 +17,6 @@ mod trace;
 
 use crate::http::publish::json::NewRecord;
 use crate::http::publish::lines::Lines;
-use crate::http::serve::call::hold;
 use crate::http::serve::{App, Call, Segments};
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
@@ -110,7 +109,7 @@ pub(crate) async fn publish(
     let key = dedup::idempotency_key(&call)?;
     let producer = producer(&call.headers)?;
     let forwarded = call.cx.is_forwarded();
-    let bytes = call.body().await?;
+    let mut bytes = call.body().await?;
     let deadline = Instant::now() + wanted.timeout;
     let topic = app.user_topic(&bytes.cx, &name).await?;
     if let Some(partition) = wanted.partition {
@@ -131,9 +130,9 @@ pub(crate) async fn publish(
     app.admit_publish(&bytes.cx, &name, bytes.body.len())?;
     let config = &topic.entry.config;
     let expanded = expansion(&bytes.body).map(|length| length.min(config.batch_bytes_max()));
-    let _expanded = expanded
-        .map(|length| hold(&app.memory, length))
-        .transpose()?;
+    if let Some(length) = expanded {
+        bytes.reserve_more(&app.memory, length)?;
+    }
     let body = read(&bytes.headers, &bytes.body, config)?;
     if let Body::Batch { plain, .. } = &body {
         // The quota counts the uncompressed size of records, so also charge the bytes that

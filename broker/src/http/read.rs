@@ -2,6 +2,8 @@
 
 pub(crate) mod json;
 pub(crate) mod key;
+mod page;
 pub(crate) mod poll;
 pub(crate) mod records;
+mod selected;
 pub(crate) mod stream;

@@ -4,7 +4,7 @@
 
 use super::openapi::answers::one_or_many;
 use super::route::{Route, route};
-use super::{access, admin, backup, delayed, groups, ops, publish, read, redrive, work};
+use super::{access, admin, backup, delayed, groups, ops, publish, read, redrive, tokens, work};
 use crate::service::authorization::Requires;
 
 /// Returns every route of the API, except the routes that serve its documentation.
@@ -35,10 +35,15 @@ fn records() -> Vec<Route> {
         .audited()
         .ignores_body(),
         route!(delayed::cancel_delayed => Publish).ignores_body(),
-        route!(read::records::records => Consume).selects_partition(),
-        route!(read::stream::stream => Consume).selects_partition(),
+        route!(read::records::records => Consume)
+            .serves_end_users()
+            .selects_partition(),
+        route!(read::stream::stream => Consume)
+            .serves_end_users()
+            .selects_partition(),
         route!(read::stream::stream_topics => Token),
-        route!(read::poll::poll => Consume),
+        route!(read::poll::poll => Consume).serves_end_users(),
+        route!(tokens::issue_token => Consume),
         route!(read::key::look_up => Consume),
         // The empty key needs its own route, because `{key}` does not match an empty segment.
         Route::get(

@@ -211,9 +211,23 @@ mod tests {
         let (client, mut frames) = connection(&Memory::new(Default::default()), &sent).await;
         drop(client);
         for request in requests {
-            assert_eq!(frames.next(&Principal::System, None).await.unwrap().unwrap().0, request);
+            assert_eq!(
+                frames
+                    .next(&Principal::System, None)
+                    .await
+                    .unwrap()
+                    .unwrap()
+                    .0,
+                request
+            );
         }
-        assert!(frames.next(&Principal::System, None).await.unwrap().is_none());
+        assert!(
+            frames
+                .next(&Principal::System, None)
+                .await
+                .unwrap()
+                .is_none()
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -222,7 +236,12 @@ mod tests {
         let mut stalled = Vec::new();
         for _ in 0..20 {
             let (client, mut frames) = connection(&memory, &prefix(BODY_BYTES_MAX)).await;
-            assert!(frames.next(&Principal::System, None).now_or_never().is_none());
+            assert!(
+                frames
+                    .next(&Principal::System, None)
+                    .now_or_never()
+                    .is_none()
+            );
             stalled.push((client, frames));
         }
         let reserved = stalled
@@ -231,7 +250,10 @@ mod tests {
             .count();
         assert_eq!(reserved, Share::Large.bytes() / BODY_BYTES_MAX);
         for (_client, mut frames) in stalled {
-            assert!(matches!(frames.next(&Principal::System, None).await, Err(FrameError::Timeout)));
+            assert!(matches!(
+                frames.next(&Principal::System, None).await,
+                Err(FrameError::Timeout)
+            ));
         }
         assert_eq!(memory.request_bytes(), 0);
     }
@@ -240,7 +262,11 @@ mod tests {
     async fn an_idle_connection_times_out_only_before_it_has_authenticated() {
         let (_client, mut frames) = connection(&Memory::new(Default::default()), &[]).await;
         let later = Instant::now() + Duration::from_secs(3_600);
-        assert!(timeout_at(later, frames.next(&Principal::System, None)).await.is_err());
+        assert!(
+            timeout_at(later, frames.next(&Principal::System, None))
+                .await
+                .is_err()
+        );
         let deadline = Instant::now() + Duration::from_secs(1);
         assert!(matches!(
             frames.next(&Principal::System, Some(deadline)).await,

@@ -236,7 +236,8 @@ mod tests {
 
     #[test]
     fn the_reserve_grows_with_the_limit_within_bounds() {
-        let clients = [256, 1_024, 4_096, 20_000, 65_536].map(|limit| Budget::new(limit).clients_max);
+        let clients =
+            [256, 1_024, 4_096, 20_000, 65_536].map(|limit| Budget::new(limit).clients_max);
 
         assert_eq!(clients, [128, 512, 3_072, 15_904, 57_344]);
     }

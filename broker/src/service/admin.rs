@@ -193,6 +193,8 @@ impl Service {
             return Ok(Vec::new());
         }
 
+        let _waiting = self.admit_changes(cx, changes.len())?;
+
         // An older controller could not decode such a change.
         if changes.iter().any(|it| retention_groups(it).is_some()) {
             self.require_level(Feature::GroupRetention, "the setting retention_groups")

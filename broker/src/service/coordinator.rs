@@ -65,6 +65,7 @@ impl Identity {
             instance: self.instance.clone(),
             session_ms: None,
             profile: None,
+            spread: false,
         }
     }
 }
@@ -184,16 +185,26 @@ impl Service {
         request: Request<R>,
     ) -> ServiceResult<R> {
         let service = self.clone();
-        let cx = cx.clone();
-        let group = group.clone();
-
-        let task = tokio::spawn(async move {
-            let reply = service.group(request, coordinator_deadline()).await;
-            cx.audit(action, group.as_str(), reply.as_ref().err());
-            reply
-        });
-        task.await.map_err(|_| group_error(&GroupError::Unknown))?
+        let change = async move { service.group(request, coordinator_deadline()).await };
+        audited(cx, action, group, change).await
     }
+}
+
+/// Runs a change to a group, and audits its result. The change runs in its own task, so a client
+/// that disconnects stops neither the change nor its audit line.
+pub(super) async fn audited<R: Send + 'static>(
+    cx: &Context,
+    action: &'static str,
+    group: &GroupId,
+    change: impl Future<Output = ServiceResult<R>> + Send + 'static,
+) -> ServiceResult<R> {
+    let (cx, group) = (cx.clone(), group.clone());
+    let task = tokio::spawn(async move {
+        let result = change.await;
+        cx.audit(action, group.as_str(), result.as_ref().err());
+        result
+    });
+    task.await.map_err(|_| group_error(&GroupError::Unknown))?
 }
 
 #[cfg(test)]

@@ -338,7 +338,8 @@ pub(crate) fn group(error: &GroupError) -> ServiceError {
         | GroupError::InstanceInUse => ServiceError::new(ProblemCode::Conflict, text),
         GroupError::QuotaExceeded { .. } => {
             let detail = format!(
-                "{text}; an administrator can also delete a group whose topic you may no longer read"
+                "{text}; an administrator can also delete a group whose topic you may no longer read. \
+                Consumers that commit without a group count as groups until their topics are deleted"
             );
             ServiceError::new(ProblemCode::QuotaExceeded, detail)
         }

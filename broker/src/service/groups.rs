@@ -363,6 +363,7 @@ pub(crate) async fn describe(
         partitions.collect(),
         work,
     );
+    status.selectors = super::patterns::statuses(cx, &description.selectors);
     status.assignment = description.summary.map(Into::into);
     Ok(status)
 }
@@ -371,9 +372,12 @@ pub(crate) async fn describe(
 pub(crate) async fn delete(service: &Service, cx: &Context, group: &GroupId) -> ServiceResult<()> {
     let deletion = async {
         cx.may_manage_group(group.as_str())?;
-        // Deleting a group resets its offsets, so require the reset permission on every topic that
-        // the group reads. If the group is not found, send the deletion anyway. The coordinator may
-        // hold state that a description does not show.
+        // A group's owner can delete it even after losing access to its topics. The exception is a
+        // topic that retains records for the group: consumers that then restarted at the end would
+        // make it delete records that nobody has processed.
+        //
+        // If the group is not found, send the deletion anyway. The coordinator may hold state that
+        // a description does not show.
         match service.describe_group(group).await {
             Ok(description) => {
                 let image = service.image().await?;
@@ -385,7 +389,9 @@ pub(crate) async fn delete(service: &Service, cx: &Context, group: &GroupId) -> 
                         .map(|working_on| &working_on.topic),
                 );
                 for entry in topics.filter_map(|topic| image.topics.get(topic)) {
-                    cx.principal.may_reset(entry.name.as_str())?;
+                    if entry.config.retention_groups().contains(group) {
+                        cx.principal.may_reset(entry.name.as_str())?;
+                    }
                 }
             }
             Err(error) if error.code() == ProblemCode::GroupNotFound => {}

@@ -324,6 +324,7 @@ impl Service {
     /// Counts bytes that an authorized caller has published to a topic or read from it.
     pub(crate) fn charge(&self, cx: &Context, topic: &str, rate: Rate, bytes: usize) {
         if bytes > 0 {
+            self.charge_scan(cx, bytes);
             self.with_payer(cx, |accounts, payer| {
                 accounts.charge(payer, topic, rate, bytes)
             });

@@ -8,9 +8,8 @@ mod source;
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::coordinator::coordinator_deadline;
+use crate::service::coordinator::{audited, coordinator_deadline};
 use crate::service::error::{ServiceError, ServiceResult};
-use crate::service::queue::open::audited;
 use crate::service::topics::Topic;
 use cursor::Position;
 use pubsub_core::feature::Feature;

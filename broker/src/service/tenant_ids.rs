@@ -97,7 +97,7 @@ impl Context {
 
     /// Returns the consumer id under which a reader's offsets are stored for the caller's tenant.
     /// Returns `None` for a group, or if the caller has no tenant.
-    fn own_consumer(&self, reader: &Reader) -> ServiceResult<Option<ConsumerId>> {
+    pub(super) fn own_consumer(&self, reader: &Reader) -> ServiceResult<Option<ConsumerId>> {
         if tenant_of_reader(reader).is_some() {
             let detail = format!(
                 "consumer ids that start with {RESERVED_CONSUMERS} are reserved: choose another one"

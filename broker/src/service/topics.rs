@@ -141,6 +141,12 @@ impl Service {
     /// # Errors
     /// 404 if the topic does not exist; 503 if that can't be confirmed now.
     pub(crate) async fn topic(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
+        let topic = self.find_topic(cx, name).await?;
+        cx.check_end_user_topic(name, topic.id)?;
+        Ok(topic)
+    }
+
+    async fn find_topic(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
         if let Routing::Forwarded(Some(id)) = cx.routing {
             return Box::pin(self.forwarded_topic(id, name)).await;
         }

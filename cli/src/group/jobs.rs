@@ -127,7 +127,7 @@ fn shown(page: &JobList, now_ms: i64) -> String {
         let next = job.next_attempt_ms.map(|at_ms| due(at_ms, now_ms));
         jobs.add_row([
             JobId::new(job.partition, job.offset).to_string(),
-            job.state.as_str().to_owned(),
+            state_text(job.state.as_str(), job.cancelled),
             job.attempts.to_string(),
             or_dash(next),
             or_dash(job.last_error.as_deref().map(escaped)),
@@ -138,6 +138,11 @@ fn shown(page: &JobList, now_ms: i64) -> String {
         .as_ref()
         .map(|next| format!("\nmore jobs follow: add --after {next}"));
     format!("{jobs}{}", more.unwrap_or_default())
+}
+
+fn state_text(state: &str, is_cancelled: bool) -> String {
+    let cancelled = if is_cancelled { ", cancelled" } else { "" };
+    format!("{state}{cancelled}")
 }
 
 /// Formats the time of a job's next attempt.
@@ -161,11 +166,10 @@ pub(super) async fn find(args: JobArgs) -> Result<(), Failure> {
 }
 
 fn detail(job: &JobDetail, now_ms: i64) -> String {
-    let cancelled = if job.cancelled { ", cancelled" } else { "" };
     let next = job.next_attempt_ms.map(|at_ms| due(at_ms, now_ms));
     let mut rows = vec![
         ("job", JobId::new(job.partition, job.offset).to_string()),
-        ("state", format!("{}{cancelled}", job.state.as_str())),
+        ("state", state_text(job.state.as_str(), job.cancelled)),
         ("attempts", or_dash(job.attempts)),
         ("next attempt", or_dash(next)),
         (

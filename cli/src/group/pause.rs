@@ -1,13 +1,13 @@
 //! `pubsub group pause` and `pubsub group resume`.
 
-use super::set::{topic_name, warn};
+use super::set::{topics, warn};
 use super::{RETRY_DEADLINE, group_name, known};
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, list};
 use clap::Args;
 use pubsub_client::admin::Admin;
-use pubsub_core::ids::{GroupId, TopicName};
+use pubsub_core::ids::GroupId;
 use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::work::WorkSettings;
 
@@ -17,9 +17,9 @@ pub(crate) struct PauseArgs {
     /// Name of the group
     #[arg(value_parser = group_name)]
     group: GroupId,
-    /// The queue's topic; required unless the group has exactly one work queue
-    #[arg(long, value_parser = topic_name)]
-    topic: Option<TopicName>,
+    /// The queue's topic, or names and patterns such as 'orders.*'; required unless the group has exactly one work queue
+    #[arg(long, value_parser = topics)]
+    topic: Option<String>,
     #[command(flatten)]
     output: OutputArgs,
     #[command(flatten)]
@@ -31,7 +31,7 @@ pub(super) async fn run(args: PauseArgs, paused: bool) -> Result<(), Failure> {
     let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
     let group = args.group.as_str();
     let topic = match &args.topic {
-        Some(topic) => topic.to_string(),
+        Some(topic) => topic.clone(),
         None => only_queue(&admin, group).await?,
     };
 

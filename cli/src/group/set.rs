@@ -10,12 +10,15 @@ use clap::{Args, ValueEnum};
 use indicatif::HumanDuration;
 use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::amount::milliseconds;
+use pubsub_core::filter::parse_condition;
 use pubsub_core::group::work::Condition;
 use pubsub_core::ids::{GroupId, InvalidName, TopicName};
 use pubsub_core::limits::{
     WORK_ACK_WAIT_MS, WORK_ATTEMPTS_MAX, WORK_DELAY_MS_MAX, WORK_RATE_LIMIT_MAX,
     WORK_RATE_PERIOD_MS_DEFAULT, WORK_RATE_PERIOD_MS_MAX,
 };
+use pubsub_core::selector::Selector;
+use pubsub_core::wire::work::SelectorStatus;
 use pubsub_core::wire::work::{BeginAt, DeadLetterMode, Multiplier, WorkSettings, WorkStatus};
 use std::time::Duration;
 
@@ -28,6 +31,7 @@ Examples:
   pubsub group set mailers --topic orders --filter header:kind=order --filter key^=eu-
   pubsub group set mailers --topic orders --filter none --dead-letter-topic none
   pubsub group set mailers --topic orders --from latest       run this before the group's first worker starts
+  pubsub group set mailers --topic 'orders.*' --max-attempts 5
   pubsub group set alerts --topic orders.dead --dead-letters all
   pubsub group describe mailers                               shows the settings
 
@@ -44,9 +48,10 @@ pub(crate) struct SetArgs {
     /// The group's name
     #[arg(value_parser = group_name)]
     group: GroupId,
-    /// The topic; a group has separate settings for each topic
-    #[arg(long, value_parser = topic_name)]
-    topic: TopicName,
+    /// The topic; a group has separate settings for each topic. With names and patterns such as 'orders.*', the settings
+    /// apply to all topics that match, now or later
+    #[arg(long, value_parser = topics)]
+    topic: String,
     /// Dead-letter a record after this many failed attempts [default: 10]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(WORK_ATTEMPTS_MAX)))]
     max_attempts: Option<u32>,
@@ -118,6 +123,33 @@ pub(super) fn topic_name(text: &str) -> Result<TopicName, InvalidName> {
     TopicName::try_from(text)
 }
 
+/// Checks the name of a topic, or a list of names and patterns.
+pub(super) fn topics(text: &str) -> Result<String, String> {
+    if Selector::is_meant(text) {
+        let selector = text.parse::<Selector>();
+        return selector
+            .map(String::from)
+            .map_err(|error| error.to_string());
+    }
+    let name = topic_name(text).map_err(|error| error.to_string())?;
+    Ok(name.to_string())
+}
+
+/// Formats a stored selector and its default settings for display.
+pub(super) fn shown_selector(selector: &SelectorStatus) -> String {
+    let defaults: Vec<String> = selector
+        .defaults
+        .iter()
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect();
+    let defaults = if defaults.is_empty() {
+        "none".to_owned()
+    } else {
+        escaped(&defaults.join(", ")).into_owned()
+    };
+    format!("topics {}\ndefaults      {defaults}", selector.topics)
+}
+
 fn ack_wait(text: &str) -> Result<Duration, String> {
     let (least, most) = WORK_ACK_WAIT_MS;
     let fits = |wait: &Duration| (u128::from(least)..=u128::from(most)).contains(&wait.as_millis());
@@ -177,55 +209,15 @@ fn dead_letter_mode(text: &str) -> Result<DeadLetterMode, &'static str> {
     }
 }
 
-/// Checks a `--filter` condition for likely mistakes, such as an unsupported operator or stray
-/// quotes, and returns a description of the mistake. Such characters would be matched literally, so
-/// the condition would match nothing and every record would be skipped.
-fn misleading(what: &str, wanted: &str) -> Option<&'static str> {
-    const QUOTES: [char; 2] = ['"', '\''];
-    let name = what.strip_prefix("header:").unwrap_or(what);
-    let quoted = |text: &str| text.len() > 1 && text.starts_with(QUOTES) && text.ends_with(QUOTES);
-    if name.ends_with(['!', '<', '>', '~', '*', '$', '|', '+', '?', ':', '^'])
-        || wanted.starts_with(['=', '~'])
-    {
-        Some("the only operators are = and ^=")
-    } else if name.trim() != name || wanted.trim() != wanted {
-        Some("spaces around the name or the text are not allowed")
-    } else if quoted(name) || quoted(wanted) {
-        Some("quotes around the name or the text are not allowed")
-    } else {
-        None
-    }
-}
-
 fn condition(text: &str) -> Result<Filter, String> {
     if text == "none" {
         return Ok(Filter(None));
     }
-    let wrong =
-        || "use header:NAME=TEXT, header:NAME^=TEXT, key=TEXT, key^=TEXT or none".to_owned();
-    let (what, wanted) = text.split_once('=').ok_or_else(wrong)?;
-    let (what, is_prefix) = what
-        .strip_suffix('^')
-        .map_or((what, false), |what| (what, true));
-    if let Some(reason) = misleading(what, wanted) {
-        return Err(format!("{reason}; {}", wrong()));
+
+    match parse_condition(text) {
+        Ok(condition) => Ok(Filter(Some(condition))),
+        Err(reason) => Err(format!("{reason}, or none to remove the filter")),
     }
-    let header = match what.strip_prefix("header:") {
-        Some("") => return Err(wrong()),
-        None if what != "key" => return Err(wrong()),
-        header => header.map(str::to_owned),
-    };
-    let wanted = wanted.to_owned();
-    let (equals, prefix) = if is_prefix {
-        (None, Some(wanted))
-    } else {
-        (Some(wanted), None)
-    };
-    Ok(Filter(Some(Condition {
-        header,
-        equals,
-        prefix,
-    })))
 }
 
 /// Runs `pubsub group set`: changes a work queue's settings, and prints the result.

@@ -142,6 +142,8 @@ struct Printed<'a> {
     #[serde(rename = "_value_text")]
     value_text: Option<String>,
     partition: Option<u32>,
+    #[serde(rename = "topic")]
+    _topic: Option<IgnoredAny>,
     #[serde(rename = "offset")]
     _offset: Option<IgnoredAny>,
     #[serde(rename = "ts_ms")]

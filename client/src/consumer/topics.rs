@@ -134,7 +134,10 @@ impl TopicsConsumer {
             .query("timeout_ms", wait.as_millis())
             .patience(wait + RESPONSE_SLACK);
         let sent_at = Instant::now();
-        let sent = self.transport.send(with_filter(request, &self.filter)).await;
+        let sent = self
+            .transport
+            .send(with_filter(request, &self.filter))
+            .await;
         let response = sent.map_err(|error| self.failure(error))?;
         let polled: PolledTopics = response.json()?;
 

@@ -341,7 +341,8 @@ impl<'a> Run<'a> {
         let span = Span::process(topic, group, &record);
         // Call the handler inside the `async` block, so that `catch_unwind` also catches a panic
         // that occurs before the handler returns its future.
-        let handled = AssertUnwindSafe(async { handler(topic.clone(), record).await }).catch_unwind();
+        let handled =
+            AssertUnwindSafe(async { handler(topic.clone(), record).await }).catch_unwind();
         let outcome = tokio::select! {
             biased;
             outcome = span.around(handled) => outcome.unwrap_or_else(|payload| Err(Failed::panicked(&*payload))),

@@ -648,6 +648,7 @@ fn join(
         instance,
         session_ms,
         profile: options.and_then(|options| options.profile.clone()),
+        spread: false,
     })
 }
 

@@ -11,6 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Default)]
 pub(super) struct Positions {
     finished: BTreeMap<Position, Finished>,
+    /// The readers in `finished`. Quotas count them every second, which must not take a pass over
+    /// all offsets.
+    readers: BTreeSet<Reader>,
 }
 
 impl Positions {
@@ -35,23 +38,41 @@ impl Positions {
     /// Sets a committed offset and returns its log record.
     pub(super) fn set(&mut self, position: Position, finished: Finished) -> Record {
         let record = of_position(&position, Some(&finished));
-        self.finished.insert(position, finished);
+        self.insert(position, finished);
         record
     }
 
     /// Deletes a committed offset, and returns its tombstone if it existed.
     pub(super) fn remove(&mut self, position: &Position) -> Option<Record> {
-        self.finished
-            .remove(position)
-            .map(|_| of_position(position, None))
+        self.delete(position).then(|| of_position(position, None))
     }
 
     /// Applies a committed offset or a tombstone from the log.
     pub(super) fn replay(&mut self, position: Position, finished: Option<Finished>) {
         match finished {
-            Some(finished) => drop(self.finished.insert(position, finished)),
-            None => drop(self.finished.remove(&position)),
+            Some(finished) => self.insert(position, finished),
+            None => _ = self.delete(&position),
         }
+    }
+
+    fn insert(&mut self, position: Position, finished: Finished) {
+        if !self.has_reader(&position.0) {
+            self.readers.insert(position.0.clone());
+        }
+        self.finished.insert(position, finished);
+    }
+
+    /// Deletes a committed offset, and returns whether it existed.
+    fn delete(&mut self, position: &Position) -> bool {
+        let existed = self.finished.remove(position).is_some();
+
+        let reader = &position.0;
+        let first = Position(reader.clone(), TopicId(uuid::Uuid::nil()), 0);
+        let next = self.finished.range(first..).next();
+        if next.is_none_or(|(next, _)| next.0 != *reader) {
+            self.readers.remove(reader);
+        }
+        existed
     }
 
     /// Iterates over all committed offsets.
@@ -92,31 +113,39 @@ impl Positions {
         self.of_group(group).next().is_some()
     }
 
-    /// Returns the groups that have committed offsets.
-    pub(super) fn groups(&self) -> BTreeSet<GroupId> {
-        self.group_of_each().cloned().collect()
+    /// Returns whether a reader has any committed offset.
+    pub(super) fn has_reader(&self, reader: &Reader) -> bool {
+        self.readers.contains(reader)
     }
 
-    /// Returns the group of each committed offset that has one, in order.
-    pub(super) fn group_of_each(&self) -> impl Iterator<Item = &GroupId> {
-        let positions = self.finished.keys();
-        positions.filter_map(|position| match &position.0 {
-            Reader::Group(group) => Some(group),
-            Reader::Consumer(_) | Reader::Anonymous => None,
-        })
+    /// Returns the readers that have committed offsets, in order.
+    pub(super) fn readers(&self) -> impl Iterator<Item = &Reader> {
+        self.readers.iter()
+    }
+
+    /// Returns the groups that have committed offsets.
+    pub(super) fn groups(&self) -> BTreeSet<GroupId> {
+        self.group_names().cloned().collect()
+    }
+
+    /// Like [`Self::groups`], but copies nothing.
+    pub(super) fn group_names(&self) -> impl Iterator<Item = &GroupId> {
+        self.readers().filter_map(Reader::group)
     }
 
     /// Deletes the committed offsets for which `gone(reader, topic)` returns true. Returns the
     /// tombstone records to append to the log.
     pub(super) fn forget(&mut self, gone: impl Fn(&Reader, TopicId) -> bool) -> Vec<Record> {
+        let positions = self.finished.keys();
+        let deleted: Vec<Position> = positions
+            .filter(|position| gone(&position.0, position.1))
+            .cloned()
+            .collect();
+
         let mut records = Vec::new();
-        self.finished.retain(|position, _| {
-            let keep = !gone(&position.0, position.1);
-            if !keep {
-                records.push(of_position(position, None));
-            }
-            keep
-        });
+        for position in deleted {
+            records.extend(self.remove(&position));
+        }
         records
     }
 }

@@ -229,10 +229,12 @@ fn every_subscriber_receives_its_records_once_and_in_order() {
         }
 
         for reader in &world.readers {
-            for (partition, (start, received)) in (0..).zip(reader.start.iter().zip(&reader.received))
+            for (partition, (start, received)) in
+                (0..).zip(reader.start.iter().zip(&reader.received))
             {
                 let mut expected = world.records(partition, *start..world.log_end(partition));
-                expected.retain(|entry| reader.filter.matches(entry.key.as_deref(), &entry.headers));
+                expected
+                    .retain(|entry| reader.filter.matches(entry.key.as_deref(), &entry.headers));
 
                 let expected = Vec::from_iter(expected.iter().map(|entry| entry.offset));
                 assert_eq!(*received, expected, "seed {seed}, partition {partition}");

@@ -92,7 +92,8 @@ impl Selected {
         let matches = |topic: &str| self.selector.rank(topic).is_some();
         let all = group.into_iter().flat_map(|group| &group.work);
         let queues: Vec<&WorkStatus> = all.filter(|work| matches(&work.topic)).collect();
-        let sum = |count: fn(&WorkStatus) -> u64| -> u64 { queues.iter().copied().map(count).sum() };
+        let sum =
+            |count: fn(&WorkStatus) -> u64| -> u64 { queues.iter().copied().map(count).sum() };
 
         let worked_on: BTreeSet<&String> = queues.iter().map(|work| &work.topic).collect();
         let places = group.into_iter().flat_map(|group| &group.partitions);

@@ -274,6 +274,7 @@ impl World {
             instance: None,
             session_ms: None,
             profile: None,
+            spread: false,
         });
         let decoder = request.decoder;
         let ticket = self.note_ask(which, Asked::Join { topic, decoder });

@@ -3,11 +3,14 @@
 
 mod audit;
 mod autoscaling;
+mod end_users;
 mod forwarding;
 mod groups;
 mod login;
 mod redrive;
 mod retention;
+mod selected_polls;
+mod selectors;
 
 use pubsub_client::Client;
 use pubsub_client::peer_auth::PeerSecret;
@@ -185,6 +188,13 @@ fn operations() -> Vec<Operation> {
             "GET /topics/{topic}/records",
             "GET /topics/kept/records",
             None,
+            read,
+        ),
+        ("GET /stream", "HEAD /stream?topics=kept", None, read),
+        (
+            "POST /topics/{topic}/tokens",
+            "POST /topics/kept/tokens",
+            Some(json!({"subject": "ann", "keys": ["ann"]})),
             read,
         ),
         (

@@ -7,6 +7,7 @@ mod errors;
 mod exact;
 mod queues;
 mod retention;
+mod selectors;
 
 use anyhow::bail;
 use pubsub_tests::cluster::await_condition::eventually;

@@ -482,6 +482,20 @@ impl World {
         cases
     }
 
+    fn issuing_tokens(&self) -> Vec<Case> {
+        let case = |expected, topic: &str, key: &str| {
+            let body = json!({"subject": "ann", "keys": [key]});
+            let path = format!("/topics/{topic}/tokens");
+            self.case("POST /topics/{topic}/tokens", expected, &path, Some(body))
+        };
+        vec![
+            case("200", &self.topic.name, "ann"),
+            case("TOPIC_NOT_FOUND", "none", "ann"),
+            case("UNSUPPORTED", "__groups", "ann"),
+            case("BODY_TOO_LARGE", "none", &"x".repeat(BODY_BYTES_MAX)),
+        ]
+    }
+
     async fn delaying(&self) -> Vec<Case> {
         let list = "GET /topics/{topic}/delayed";
         let all = "DELETE /topics/{topic}/delayed";
@@ -1758,6 +1772,7 @@ async fn everything_described_is_shown() {
         world.changing_brokers(),
         world.transacting(),
         world.granting(),
+        world.issuing_tokens(),
         world.looking(),
     ];
     let anywhere: Vec<Case> = operations
@@ -1842,7 +1857,8 @@ fn the_limits_that_are_documented_are_those_of_the_brokers() {
         limits::JSON_DEPTH_MAX,
         limits::LOOKUP_KEY_BYTES_MAX,
         limits::INFLIGHT_BYTES_MAX,
-        limits::STREAMS_MAX,
+        limits::STREAMS_DEFAULT,
+        limits::SELECTED_PARTITIONS_MAX,
         limits::EVENT_STREAMS_MAX,
         limits::TOPIC_NAME_BYTES_MAX,
         limits::GROUP_NAME_BYTES_MAX,
@@ -1897,6 +1913,7 @@ fn good_body(operation: &Operation) -> Content {
         (_, Some("cancel")) => {
             Content::json(r#"{"topic":"t","jobs":[{"partition":0,"offset":0}]}"#)
         }
+        (_, Some("tokens")) => Content::json(r#"{"subject":"s","keys":["k"]}"#),
         (_, Some("purge")) => Content::json(r#"{"before_offset":0}"#),
         ("PUT", Some("account-keys")) => Content::json(r#"{"keys":[]}"#),
         ("PUT", _) if operation.path.contains("/admin/tenants/") => Content::json("{}"),

@@ -113,7 +113,9 @@ async fn log_until(topic: &Topic, last: &str) -> BTreeMap<String, Records> {
             let (records, _) = topic.local_partition(SURVIVORS[0], partition, 0).await?;
             for record in records {
                 let key = record.key.as_str().unwrap().to_owned();
-                log.entry(key).or_default().push((record.offset, record.value));
+                log.entry(key)
+                    .or_default()
+                    .push((record.offset, record.value));
             }
         }
 

@@ -3,6 +3,7 @@
 mod answers;
 mod changes;
 mod control;
+mod selectors;
 mod settings;
 
 use anyhow::ensure;

@@ -39,6 +39,9 @@ pub struct OpenJob {
     /// When a waiting job can be delivered again, in ms since 1970. For a job that is already due, this is the current time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_attempt_ms: Option<i64>,
+    /// Whether the job was cancelled while in flight. It finishes when its worker reports or times out.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cancelled: bool,
 }
 
 impl OpenJob {
@@ -51,6 +54,7 @@ impl OpenJob {
             attempts,
             last_error: None,
             next_attempt_ms: None,
+            cancelled: false,
         }
     }
 }

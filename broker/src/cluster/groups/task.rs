@@ -333,6 +333,10 @@ impl GroupsTask {
             .ready()
             .flat_map(|(_, groups)| groups.names_with_repeats());
         census.recount(&image.tenants, groups, elsewhere);
+        let consumers = self
+            .ready()
+            .flat_map(|(_, groups)| groups.tenants_of_consumers());
+        census.recount_consumers(consumers);
         self.census = census;
     }
 
@@ -345,6 +349,12 @@ impl GroupsTask {
         let Some(Coordinated::Ready { groups, .. }) = self.coordinated.get(&partition) else {
             return Ok(());
         };
+        if let Some(tenant) = groups.tenant_of_new_consumer(request) {
+            let admitted = self.census.admit_consumer(&image.tenants, &tenant);
+            return admitted
+                .map_err(|Exceeded { limit, .. }| GroupError::QuotaExceeded { tenant, limit });
+        }
+
         let Some(group) = groups.created_by(request) else {
             return Ok(());
         };

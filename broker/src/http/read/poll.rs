@@ -362,7 +362,14 @@ mod tests {
 
     fn polled(pages: &[(Cursor, Page)], limits: (u32, usize)) -> Polled {
         let mut out = vec![];
-        write_polled(&mut out, "t", BrokerId(2), pages, &Filter::default(), limits);
+        write_polled(
+            &mut out,
+            "t",
+            BrokerId(2),
+            pages,
+            &Filter::default(),
+            limits,
+        );
         serde_json::from_slice(&out).unwrap()
     }
 

@@ -138,7 +138,7 @@ impl Call {
         let broken = |msg: &str| ServiceError::field("body_incomplete", &["body"], msg);
         let compressed = self.headers.contains_key(header::CONTENT_ENCODING);
         let body = decoded(self.body, &mut self.headers)?;
-        let arrives = collect(body, &self.memory);
+        let arrives = collect(body, &self.memory, &self.cx.principal);
         let (body, lease) =
             match tokio::time::timeout(Duration::from_millis(BODY_TIMEOUT_MS), arrives).await {
                 Ok(Ok(Gathered::Whole(body, lease))) => (body, lease),
@@ -166,6 +166,15 @@ impl Whole {
     /// Returns the query parameters.
     pub(crate) fn query(&self) -> Query<'_> {
         Query::parse(self.uri.query())
+    }
+
+    /// Reserves memory for the decompressed body too.
+    ///
+    /// # Errors
+    /// 503 if the memory is not available.
+    pub(crate) fn reserve_more(&mut self, memory: &Memory, bytes: usize) -> ServiceResult<()> {
+        let has_grown = memory.try_grow(&mut self._lease, self.body.len() + bytes);
+        has_grown.then_some(()).ok_or_else(no_room)
     }
 
     /// Parses the body as JSON.
@@ -246,9 +255,13 @@ enum Gathered {
 /// Collects a body. If the body is rejected, a limited amount of it is still read and discarded.
 /// Otherwise a client that is still sending would see a broken connection instead of the error
 /// response.
-async fn collect(mut body: Body, memory: &Memory) -> Result<Gathered, axum::Error> {
+async fn collect(
+    mut body: Body,
+    memory: &Memory,
+    principal: &Principal,
+) -> Result<Gathered, axum::Error> {
     let mut whole = BytesMut::new();
-    let mut lease = RequestLease::default();
+    let mut lease = memory.request_lease(principal);
     let mut length = 0;
     let mut refused = None;
     while let Some(frame) = body.frame().await {
@@ -277,7 +290,7 @@ async fn collect(mut body: Body, memory: &Memory) -> Result<Gathered, axum::Erro
 }
 
 fn no_room() -> ServiceError {
-    let detail = "this broker's memory for requests is full, so the request was not processed; retry later or use another broker";
+    let detail = "this broker's memory for requests is full, or the tenant has reached its share of it (quota pool_percent), so the request was not processed; retry later or use another broker";
     ServiceError::new(ProblemCode::Overloaded, detail).retry_after_ms(1_000)
 }
 
@@ -293,7 +306,7 @@ mod tests {
     use pubsub_core::memory::Share;
 
     async fn gathered(bytes: usize, memory: &Memory) -> Gathered {
-        collect(Body::from(vec![b'x'; bytes]), memory)
+        collect(Body::from(vec![b'x'; bytes]), memory, &Principal::System)
             .await
             .unwrap()
     }
@@ -326,7 +339,7 @@ mod tests {
         let pieces = [30_000; 3].map(|bytes| Ok::<_, Infallible>(vec![b'x'; bytes]));
         let body = Body::from_stream(futures::stream::iter(pieces));
         assert!(matches!(
-            collect(body, &memory).await.unwrap(),
+            collect(body, &memory, &Principal::System).await.unwrap(),
             Gathered::NoRoom
         ));
     }

@@ -24,18 +24,20 @@ use pubsub_core::wire::client::{
     METADATA_HEADER, REQUEST_ID_HEADER,
 };
 use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::wire::selected::NEXT_OFFSET_HEADER;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
 
 /// The response headers that pages of the listed origins may read.
-pub(crate) const EXPOSED_HEADERS: [&str; 8] = [
+pub(crate) const EXPOSED_HEADERS: [&str; 9] = [
     "retry-after",
     BROKER_HEADER,
     CLUSTER_ID_HEADER,
     LEADER_EPOCH_HEADER,
     HIGH_WATERMARK_HEADER,
     LOG_END_HEADER,
+    NEXT_OFFSET_HEADER,
     METADATA_HEADER,
     REQUEST_ID_HEADER,
 ];

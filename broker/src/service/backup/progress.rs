@@ -196,6 +196,9 @@ pub(crate) async fn import(
             .require_level(Feature::Discard, "discarded dead letters")
             .await?;
     }
+    if !progress.selectors.is_empty() {
+        service.allow_selectors().await?;
+    }
     let partition = topic.partition(progress.partition)?;
     let end = service.end_of(&topic, partition).await?;
     if progress.clone().before(end) != progress {

@@ -121,7 +121,8 @@ impl SelectedPoll<'_> {
 
             let now = Instant::now();
             let has_records = filled.pages.iter().any(|(_, page)| !page.is_empty());
-            let is_scan_spent = !wanted.filter.is_empty() && !filled.pages.is_empty() && now < until;
+            let is_scan_spent =
+                !wanted.filter.is_empty() && !filled.pages.is_empty() && now < until;
             if has_records || is_scan_spent || now >= deadline || service.is_stopping() {
                 note_failures(&mut assignment, &filled);
                 return Ok(Selected {

@@ -3,7 +3,7 @@
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::coordinator::coordinator_deadline;
+use crate::service::coordinator::{audited, coordinator_deadline};
 use crate::service::error::{ServiceError, ServiceResult, past_the_end};
 use crate::service::fetch::{Cursor, Reading};
 use crate::service::memory::Lease;
@@ -124,16 +124,12 @@ pub(crate) async fn find(
 
     let stage = standing.stage(content_bytes.is_some());
     let mut detail = JobDetail::new(group.to_string(), topic.name.to_string(), id, stage);
-    if let JobStanding::Open {
-        report,
-        is_cancelled,
-    } = standing
-    {
+    if let JobStanding::Open { report } = standing {
         let open = report.into_open_job(now_ms);
         detail.attempts = Some(open.attempts);
         detail.last_error = open.last_error;
         detail.next_attempt_ms = open.next_attempt_ms;
-        detail.cancelled = is_cancelled;
+        detail.cancelled = open.cancelled;
     }
     Ok(FoundJob {
         detail,
@@ -228,29 +224,6 @@ pub(crate) async fn cancel(
         counts.cancelled,
         counts.in_flight,
     ))
-}
-
-/// Makes a change to a group, and audits its result, including a refusal that the coordinator
-/// reports as a regular reply. The change runs in its own task, so a client that disconnects stops
-/// neither the change nor the audit log entry.
-pub(in crate::service) async fn audited<R: Send + 'static>(
-    cx: &Context,
-    action: &'static str,
-    group: &GroupId,
-    change: impl Future<Output = ServiceResult<R>> + Send + 'static,
-) -> ServiceResult<R> {
-    let (cx, group) = (cx.clone(), group.clone());
-    let task = tokio::spawn(async move {
-        let result = change.await;
-        cx.audit(action, group.as_str(), result.as_ref().err());
-        result
-    });
-    task.await.unwrap_or_else(|_| {
-        Err(ServiceError::new(
-            ProblemCode::OutcomeUnknown,
-            "the request was interrupted; repeat it",
-        ))
-    })
 }
 
 fn too_many_ranges() -> ServiceError {

@@ -7,8 +7,9 @@ use crate::service::error::{ServiceResult, topic_not_found};
 use crate::service::poll::{COORDINATOR_WAIT, STANDBY_PAUSE};
 use crate::service::topics::Topic;
 use futures::future::join_all;
+use pubsub_core::feature::Feature;
 use pubsub_core::group::stream::{Commits, Readable, Rebalanced};
-use pubsub_core::group::{CommitOffset, Held, Reader};
+use pubsub_core::group::{CommitOffset, Held, JoinTopic, Reader};
 use pubsub_core::limits::GROUP_SESSION_MS;
 use pubsub_core::wire::error::ProblemCode;
 use std::time::Duration;
@@ -110,7 +111,10 @@ impl Follower {
             return Ok((0, (0..topic.partitions()).map(nothing).collect()));
         }
 
-        let join = self.wanted.who.join(topic, true, held.is_none(), held);
+        let join = JoinTopic {
+            spread: self.lanes.has_selector() && self.service.reaches(Feature::Selectors),
+            ..self.wanted.who.join(topic, true, held.is_none(), held)
+        };
         let joined = loop {
             match self
                 .cx

@@ -148,6 +148,7 @@ impl Groups {
             instance: join.instance.as_deref(),
             session_ms: join.session_ms,
             profile: join.profile.as_ref(),
+            spread: join.spread,
         };
         self.work.admit_consumer(group, join.topic)?;
         let assignment = self.members.join(now, group, &joining, &mut self.next)?;

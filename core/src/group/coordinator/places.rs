@@ -148,7 +148,7 @@ impl Groups {
     /// runs. A group may appear several times.
     pub fn names_with_repeats(&self) -> impl Iterator<Item = &GroupId> {
         self.positions
-            .group_of_each()
+            .group_names()
             .chain(self.members.names())
             .chain(self.work.groups())
             .chain(self.selectors.groups())

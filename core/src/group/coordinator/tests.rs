@@ -192,6 +192,7 @@ fn join(consumer: &str, partitions: u32, held: Option<Held>, anew: bool) -> Grou
         instance: None,
         session_ms: None,
         profile: None,
+        spread: false,
     })
 }
 
@@ -621,6 +622,7 @@ fn a_coordinator_that_can_not_prove_that_it_leads_tells_no_positions() {
         instance: None,
         session_ms: None,
         profile: None,
+        spread: false,
     });
     assert_eq!(groups.step(0, request(1, join)), [Action::Confirm]);
     let actions = groups.step(

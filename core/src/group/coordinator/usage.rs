@@ -18,6 +18,7 @@ impl Groups {
             GroupRequest::Import { progress, .. } => progress.group_id.as_ref(),
             // Even a request that takes no jobs creates the group's queue in memory.
             GroupRequest::Work(work) => Some(&work.group),
+            GroupRequest::Selector { reader, .. } => reader.group(),
             GroupRequest::Configure { group, .. } => Some(group),
             GroupRequest::Kafka { group, operation } => {
                 let joins = matches!(

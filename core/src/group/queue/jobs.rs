@@ -47,7 +47,6 @@ impl Queue {
         match self.open.get(&id.offset) {
             Some(open) => JobStanding::Open {
                 report: open.report(now, id),
-                is_cancelled: open.is_cancelled,
             },
             None if self.is_finished(id.offset) => JobStanding::Finished,
             None if self.is_held(id.offset) => JobStanding::Blocked,
@@ -149,6 +148,7 @@ impl Open {
             attempts: self.attempt,
             last_error: self.error.as_deref().map(str::to_owned),
             wait_ms,
+            is_cancelled: self.is_cancelled,
         }
     }
 }

@@ -50,7 +50,6 @@ pub enum JobStanding {
     Blocked,
     Open {
         report: JobReport,
-        is_cancelled: bool,
     },
     Finished,
 }
@@ -60,7 +59,7 @@ impl JobStanding {
     /// is still in the log.
     pub fn stage(&self, has_record: bool) -> JobStage {
         match self {
-            Self::Open { report, .. } => report.state.into(),
+            Self::Open { report } => report.state.into(),
             // A queue also counts expired jobs as finished, so without the record it is unknown
             // whether the job was processed.
             Self::Pending | Self::Blocked | Self::Finished if !has_record => JobStage::Removed,
@@ -94,6 +93,9 @@ pub struct JobReport {
     pub last_error: Option<String>,
     /// The time until a waiting job is due, in milliseconds.
     pub wait_ms: Option<u64>,
+    /// Whether the job was cancelled while in flight.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_cancelled: bool,
 }
 
 impl JobReport {
@@ -101,6 +103,7 @@ impl JobReport {
     pub fn into_open_job(self, now_ms: i64) -> OpenJob {
         let mut job = OpenJob::new(self.id, self.state, self.attempts);
         job.last_error = self.last_error;
+        job.cancelled = self.is_cancelled;
         job.next_attempt_ms = self
             .wait_ms
             .map(|wait_ms| now_ms.saturating_add_unsigned(wait_ms));

@@ -21,7 +21,8 @@ async fn a_pattern_reveals_nothing_without_a_grant() {
     let via = world.broker(Role::Neither);
 
     let poll = format!("GET /poll?topics={pattern}&timeout_ms=1000");
-    let member = json!({"topics": pattern, "group_id": format!("{prefix}.a"), "consumer_id": "one"});
+    let member =
+        json!({"topics": pattern, "group_id": format!("{prefix}.a"), "consumer_id": "one"});
     let take = json!({"topics": pattern, "group_id": format!("{prefix}.b"), "timeout_ms": 1000});
     for (operation, body) in [
         (poll.as_str(), NO_BODY),

@@ -12,6 +12,7 @@ const ANY: &[u8] = &[PUBLISH, READ, MANAGE, MONITOR];
 const SEE_TOPIC: Need = Need::Grants(ANY, NONE);
 const SEE_GROUP: Need = Need::Either(&[NONE], &[READ, MONITOR]);
 const READ_GROUP: Need = Need::Grants(&[NONE], READ);
+const DELETE_GROUP: Need = Need::Grants(&[NONE], MANAGE);
 const CONSUME: Need = Need::Grants(&[READ], READ);
 const SEE_OFFSETS: Need = Need::Either(ANY, &[READ, READ, READ, MONITOR]);
 const CHANGE_OFFSETS: Need = Need::Grants(&[READ, MANAGE], MANAGE);
@@ -207,7 +208,7 @@ fn groups() -> Vec<Row> {
             Need::Grants(&[READ], READ | MANAGE),
         )
         .body(r#"{"topic": "{topic}", "dead_letters": [{"partition": 0, "offset": 0}]}"#),
-        http("DELETE /groups/{group}", CHANGE_OFFSETS),
+        http("DELETE /groups/{group}", DELETE_GROUP),
     ]
 }
 
@@ -369,7 +370,7 @@ fn kafka_apis() -> Vec<Row> {
             .with_member()
             .lists("{topic}"),
         kafka(Api::DescribeGroups, SEE_GROUP),
-        kafka(Api::DeleteGroups, CHANGE_OFFSETS),
+        kafka(Api::DeleteGroups, DELETE_GROUP),
         kafka(Api::OffsetDelete, CHANGE_OFFSETS),
         kafka(Api::ConsumerGroupHeartbeat, CONSUME),
         kafka(Api::ConsumerGroupDescribe, SEE_OFFSETS)

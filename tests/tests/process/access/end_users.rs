@@ -130,11 +130,23 @@ async fn an_invalid_request_for_a_token_names_its_field() {
     for (field, body) in [
         ("keys", json!({"subject": "ann"})),
         ("keys", json!({"subject": "ann", "keys": [""]})),
-        ("keys", json!({"subject": "ann", "keys": ["k".repeat(4_096)]})),
-        ("key_prefixes", json!({"subject": "ann", "key_prefixes": ["user-1"]})),
-        ("key_prefixes", json!({"subject": "ann", "key_prefixes": [""]})),
+        (
+            "keys",
+            json!({"subject": "ann", "keys": ["k".repeat(4_096)]}),
+        ),
+        (
+            "key_prefixes",
+            json!({"subject": "ann", "key_prefixes": ["user-1"]}),
+        ),
+        (
+            "key_prefixes",
+            json!({"subject": "ann", "key_prefixes": [""]}),
+        ),
         ("subject", json!({"subject": "", "keys": ["ann"]})),
-        ("ttl_ms", json!({"subject": "ann", "keys": ["ann"], "ttl_ms": 0})),
+        (
+            "ttl_ms",
+            json!({"subject": "ann", "keys": ["ann"], "ttl_ms": 0}),
+        ),
     ] {
         let refused = request(&cluster, Some(&root), "inbox.invalid", &body).await;
         let problem = refused.expect_problem(422, "VALIDATION_FAILED");

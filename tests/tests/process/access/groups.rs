@@ -182,7 +182,7 @@ async fn kafka_offsets_need_the_grants_of_both_the_group_and_the_topic() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn offsets_in_a_topic_without_a_grant_are_not_reset_deleted_or_shown() {
+async fn offsets_in_a_topic_without_a_grant_are_not_reset_or_shown() {
     let cluster = CLUSTER.get().await;
     let name = "reset-offsets";
     committed(&cluster, name).await;
@@ -200,15 +200,6 @@ async fn offsets_in_a_topic_without_a_grant_are_not_reset_deleted_or_shown() {
                 .await
                 .expect_problem(403, "FORBIDDEN");
         }
-        let deleted = ask_at(
-            &cluster,
-            id,
-            Some(&token),
-            &format!("DELETE /groups/{name}"),
-            None,
-        )
-        .await;
-        deleted.expect_problem(403, "FORBIDDEN");
         let shown = ask_at(
             &cluster,
             id,
@@ -234,6 +225,31 @@ async fn offsets_in_a_topic_without_a_grant_are_not_reset_deleted_or_shown() {
     )
     .await;
     assert_eq!(next_offset(&cluster, name).await, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn manage_on_a_group_deletes_it_unless_a_foreign_topic_retains_records_for_it() {
+    let cluster = CLUSTER.get().await;
+    let name = "revoked-reader";
+    committed(&cluster, name).await;
+    let rights = json!({"groups": [name], "allow": ["manage"]});
+    let token = granted(&cluster, name, rights).await;
+    let root = super::administrator();
+    let alter = format!("PATCH /admin/topics/{name}");
+    let delete = format!("DELETE /groups/{name}");
+
+    for (groups, status) in [(json!([name]), 403), (json!(null), 200)] {
+        let retention = json!({"retention_groups": groups});
+        let altered = ask_at(&cluster, 1, Some(&root), &alter, Some(&retention)).await;
+        altered.expect(200);
+
+        let deleted = ask_at(&cluster, 1, Some(&token), &delete, None).await;
+        assert_eq!(deleted.status, status, "{deleted}");
+    }
+
+    let describe = format!("GET /groups/{name}");
+    let described = ask_at(&cluster, 1, Some(&root), &describe, None).await;
+    described.expect_problem(404, "GROUP_NOT_FOUND");
 }
 
 #[tokio::test(flavor = "multi_thread")]

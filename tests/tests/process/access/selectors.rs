@@ -17,11 +17,11 @@ async fn a_pattern_gives_a_worker_no_access_beyond_its_grants() {
     let send = async |operation: &str, body: serde_json::Value| {
         ask_at(&cluster, 1, Some(&token), operation, Some(&body)).await
     };
-    let take = |topics: &str, timeout_ms: u64| {
-        json!({"topics": topics, "group_id": "pickers", "timeout_ms": timeout_ms})
-    };
+    let take = |topics: &str, timeout_ms: u64| json!({"topics": topics, "group_id": "pickers", "timeout_ms": timeout_ms});
 
-    let first = send("POST /take", take("picked.*", 9_000)).await.expect(200);
+    let first = send("POST /take", take("picked.*", 9_000))
+        .await
+        .expect(200);
     assert_eq!(first["topic"], "picked.own.a");
     let second = send("POST /take", take("picked.*", 0)).await.expect(200);
     assert_eq!(second["records"], json!([]));

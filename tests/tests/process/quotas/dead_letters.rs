@@ -109,7 +109,10 @@ async fn a_restart_does_not_let_waiting_dead_letters_pass_the_storage_quota() {
 
         let work = response.json()["work"][0].clone();
         let error = work["dead_letter_error"].to_string();
-        ensure!(work["dying"] == 0 || error.contains("stored_bytes"), "{work}");
+        ensure!(
+            work["dying"] == 0 || error.contains("stored_bytes"),
+            "{work}"
+        );
         Ok(work)
     })
     .await;

@@ -83,7 +83,8 @@ async fn exported_marks(queue: &Queue, content: impl Fn() -> Content) -> Value {
 
             let mut page = response.json();
             let mut entries = page["progress"].as_array().unwrap().iter();
-            let own = entries.find(|it| it["group_id"] == queue.group && it["redriven"].is_object());
+            let own =
+                entries.find(|it| it["group_id"] == queue.group && it["redriven"].is_object());
             if let Some(entry) = own {
                 return Ok(entry["redriven"].clone());
             }

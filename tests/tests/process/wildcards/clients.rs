@@ -62,7 +62,10 @@ async fn the_command_names_each_records_topic_and_commits_what_it_printed() {
     let prefix = unique("command");
     let all = format!("{prefix}.* --until-end");
     let (is_ok, out, said) = subscribe(&cluster, &all).await;
-    assert!(is_ok && out.is_empty() && said.contains("no topic"), "{said}");
+    assert!(
+        is_ok && out.is_empty() && said.contains("no topic"),
+        "{said}"
+    );
 
     let name = format!("{prefix}.a");
     let topic = create(&cluster, &name, "rf=3").await;

@@ -34,7 +34,11 @@ async fn a_read_returns_the_matches_and_where_it_stopped() {
 
     let cases: [(&str, &[u64], u64); 5] = [
         ("key=user-7&max_records=2", &[7, 107], 207),
-        ("key=user-7&key=user-9&filter=header:block=9", &[907, 909], 1000),
+        (
+            "key=user-7&key=user-9&filter=header:block=9",
+            &[907, 909],
+            1000,
+        ),
         ("key_prefix=user-99&filter=header:block=3", &[399], 1000),
         ("key=user-1&max_bytes=1", &[1], 101),
         ("key=nobody", &[], 1000),
@@ -51,7 +55,10 @@ async fn a_read_returns_the_matches_and_where_it_stopped() {
             // A read may stop anywhere between its last record and the next match.
             let stopped = page["next_offset"].as_u64().unwrap();
             let earliest = offsets.last().map_or(next_offset, |last| last + 1);
-            assert!((earliest..=next_offset).contains(&stopped), "{path}: {page}");
+            assert!(
+                (earliest..=next_offset).contains(&stopped),
+                "{path}: {page}"
+            );
         }
     }
 

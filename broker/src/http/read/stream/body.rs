@@ -24,7 +24,8 @@ pub(super) fn of(
     let mut greeting = write::place_mark(&follower.lanes, retry_ms);
     if follower.is_member() {
         // A standby gets the event too, without any partitions.
-        let mut all = Vec::from_iter((0..follower.lanes.len()).map(|it| (it, Rebalanced::default())));
+        let mut all =
+            Vec::from_iter((0..follower.lanes.len()).map(|it| (it, Rebalanced::default())));
         for (lane, change) in changes {
             all[lane].1 = change;
         }

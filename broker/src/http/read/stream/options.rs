@@ -96,7 +96,8 @@ pub(super) fn parse(call: &Call) -> ServiceResult<StreamOptions> {
     };
     let filter = query.filter();
     if has_position && !filter.is_empty() {
-        let msg = "omit group_id and consumer_id when you use a filter, and resume with Last-Event-ID";
+        let msg =
+            "omit group_id and consumer_id when you use a filter, and resume with Last-Event-ID";
         query.fault("value_error", "filter", msg);
     }
     query.finish()?;

@@ -248,7 +248,15 @@ mod tests {
             partitions: Vec::new(),
             grown: false,
         });
-        Lane::new(Topic { name, id: ID, entry }, stream).into()
+        Lane::new(
+            Topic {
+                name,
+                id: ID,
+                entry,
+            },
+            stream,
+        )
+        .into()
     }
 
     fn page(partition: u32, count: u32, high_watermark: Offset) -> (Cursor, Page) {

@@ -208,6 +208,7 @@ impl Life {
             instance: None,
             session_ms: None,
             profile: None,
+            spread: false,
         });
         match self.ask(request)? {
             Ok(GroupReply::Joined(crate::group::Joined {

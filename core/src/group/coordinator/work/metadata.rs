@@ -42,7 +42,12 @@ impl Work {
     /// Creates a queue for each partition that has none. The partition count is the larger of
     /// `partitions`, which comes from a request, and the count in the image, because either can be
     /// out of date.
-    pub(in crate::group::coordinator) fn add_queues(&mut self, id: &QueueId, partitions: u32, positions: &Positions) {
+    pub(in crate::group::coordinator) fn add_queues(
+        &mut self,
+        id: &QueueId,
+        partitions: u32,
+        positions: &Positions,
+    ) {
         let known = self
             .entry(id.topic)
             .and_then(|entry| u32::try_from(entry.partitions.len()).ok());

@@ -300,6 +300,7 @@ fn members_need_a_common_assignor_and_exclude_other_consumers() {
         instance: None,
         session_ms: None,
         profile: None,
+        spread: false,
     });
     assert_eq!(world.ask(http.clone()), Err(GroupError::ClientAssigned));
     assert_eq!(

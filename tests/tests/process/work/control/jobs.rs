@@ -163,6 +163,8 @@ async fn jobs_are_looked_up_and_cancelled_without_dead_letters() {
         group.cli("cancel", &options).await,
         "cancelled 2 job(s); 1 in flight will not be interrupted\n"
     );
+    let listed = group.cli("jobs", &of).await;
+    assert!(listed.contains("in_flight, cancelled"), "{listed}");
     let shown = group.cli("job", &format!("0:0 {of}")).await;
     assert!(
         shown.contains("in_flight, cancelled") && shown.contains(r#"{"n":0}"#),
