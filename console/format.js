@@ -34,3 +34,6 @@ export function moment(text) {
   if (Number.isNaN(ms)) throw new Error('Use an offset or a time: 14:30, or 2026-05-01 14:30.');
   return ms;
 }
+
+/** Converts an offset or a time to the API's `from` parameter. @param {string} text */
+export const start = (text) => (/^\d+$/.test(text) ? text : `timestamp:${moment(text)}`);

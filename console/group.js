@@ -1,4 +1,4 @@
-// One group's members, offsets and work queues.
+// One group's members, offsets, work queues and selectors.
 
 import { change, every, get, permitted, segment } from './api.js';
 import { button, empty, h, put, say, title } from './dom.js';
@@ -19,6 +19,7 @@ export function group(main, signal, place) {
   const positions = table('Offsets', ['Topic', '#Partition', '#Next', '#End', '#Lag', 'Consumer', 'State']);
   const members = table('Members', ['Consumer', 'Partitions']);
   const work = table('Work', ['Topic', '#In flight', '#Awaiting retry', '#Dead-lettering', '#Idle workers', 'Dead-letter topic']);
+  const stored = selectors();
   /** When each offset last moved. @type {Record<string, { to: number, at: number }>} */
   const moved = {};
 
@@ -38,13 +39,14 @@ export function group(main, signal, place) {
   const reset = button('Reset…', { hidden: true, onclick: () => resetter(name, path) });
   /** @type {Permitted | undefined} */
   let may;
-  put(main, title(name, reset), h('p', { class: 'quiet row' }, about, trend), queue.head, body);
+  put(main, title(name, reset), h('p', { class: 'quiet row' }, about, trend), queue.head, body, stored.element);
   every(2_000, signal, async () => {
     const since = performance.now();
     /** @type {Group} */
     const seen = await get(path, signal).catch((error) => {
       if (error.status === 403 || error.status === 404) {
         queue.head.hidden = true;
+        stored.show([]);
         put(body, empty(error.message));
       }
       throw error;
@@ -56,6 +58,7 @@ export function group(main, signal, place) {
     say(about, `${counted(seen.members.length, 'member')} · lag ${count(lag)}${kind}`);
     put(trend, history(name, lag));
     const content = await queue.show(seen, since);
+    stored.show(content ? [] : (seen.selectors ?? []));
     if (content) return body.firstChild === content || put(body, content);
     positions.fill(seen.partitions.map((at) => [{ text: at.topic, href: `#/topics/${at.topic}` }, at.partition, at.next_offset, at.high_watermark, at.lag, at.consumer_id ?? 'none', state(at, seen)]));
     members.fill(
@@ -65,9 +68,31 @@ export function group(main, signal, place) {
       }),
     );
     work.fill((seen.work ?? []).map((on) => [on.topic, on.out, on.retries, on.dying, on.waiting_workers, on.dead_letter_error ? { text: on.dead_letter_error, kind: 'bad' } : { text: on.dead_letter_topic, href: `#/topics/${on.dead_letter_topic}` }]));
-    const readers = seen.work?.length ? work.element : seen.members.length ? members.element : empty('No active consumers. To start one:', `pubsub subscribe ${seen.partitions[0]?.topic} --group-id ${name}`);
+    const source = seen.partitions[0]?.topic ?? `'${seen.selectors?.[0]?.topics ?? 'TOPIC'}'`;
+    const readers = seen.work?.length ? work.element : seen.members.length ? members.element : empty('No active consumers. To start one:', `pubsub subscribe ${source} --group-id ${name}`);
     if (body.lastChild !== readers && !(readers.matches('.empty') && body.querySelector('h2 + .empty'))) put(body, h('h2', 'Offsets'), positions.element, h('h2', seen.work?.length ? 'Workers' : 'Members'), readers);
   });
+}
+
+/** The selectors that a group has stored, with the settings that they give to matching topics. */
+function selectors() {
+  const shown = table('Selectors', ['*Topics', '*Default settings']);
+  const about = h('p.quiet', 'A matching topic gets these settings before its first job is delivered. If several selectors set the same one, the selector that was stored last applies.');
+  const element = h('section', { hidden: true }, h('h2', 'Selectors'), about, shown.element);
+
+  /** @param {StoredSelector} selector */
+  function row({ topics, defaults }) {
+    const settings = Object.entries(defaults).map(([name, value]) => `${name}: ${typeof value === 'string' ? value : JSON.stringify(value)}`);
+    return [topics, settings.join(', ') || 'none'];
+  }
+
+  /** @param {StoredSelector[]} stored */
+  function show(stored) {
+    element.hidden = !stored.length;
+    shown.fill(stored.map(row));
+  }
+
+  return { element, show };
 }
 
 /** Previews a reset first. @param {string} name @param {string} path */

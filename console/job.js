@@ -19,6 +19,9 @@ const STATES = {
   removed: { text: 'removed from the log, so its outcome is unknown' },
 };
 
+/** Returns a job's state as a cell. @param {Pick<JobDetail, 'state' | 'cancelled'>} job @returns {Told} */
+export const stateOf = ({ state, cancelled }) => (cancelled ? { ...STATES[state], text: `${STATES[state].text}, cancelled` } : STATES[state]);
+
 /** Returns when a waiting job can be delivered again. @param {number} dueMs */
 export const nextAttempt = (dueMs) => (dueMs > Date.now() ? clock(dueMs) : 'now');
 
@@ -69,11 +72,11 @@ export function lookUpJob(queue, signal, first) {
 function facts({ partition, offset, state, cancelled, attempts, last_error: error, next_attempt_ms: due }) {
   /** @type {(name: string, text: string, kind?: string) => HTMLElement} */
   const fact = (name, text, kind) => h('div', h('dt', name), h('dd', { class: kind }, text));
-  const { text, kind } = STATES[state];
+  const { text, kind } = stateOf({ state, cancelled });
   return h(
     'dl.job',
     fact('Job', `${partition}:${offset}`),
-    fact('State', cancelled ? `${text}, cancelled` : text, kind),
+    fact('State', text, kind),
     attempts !== undefined && fact('Attempts', count(attempts)),
     due !== undefined && fact('Next attempt', nextAttempt(due)),
     error && fact('Last error', error),

@@ -3,7 +3,7 @@
 import { change } from './api.js';
 import { button, h } from './dom.js';
 import { counted } from './format.js';
-import { lookUpJob, nextAttempt, OPEN_STATES } from './job.js';
+import { lookUpJob, nextAttempt, OPEN_STATES, stateOf } from './job.js';
 import { pager } from './pager.js';
 
 /** @param {Queue} queue @param {AbortSignal} signal */
@@ -14,11 +14,11 @@ export function jobs(queue, signal) {
   const retry = (jobs) => list.act(async () => `${counted((await change('POST', `${path}/retry`, { topic, jobs })).retried, 'job')} released for retry.`);
 
   /** @param {Job} job */
-  function row({ partition, offset, state, attempts, last_error: error, next_attempt_ms: due }) {
+  function row({ partition, offset, state, cancelled, attempts, last_error: error, next_attempt_ms: due }) {
     const place = `${partition}:${offset}`;
     const name = { text: place, key: place, kind: 'brief', press: () => lookUpJob(queue, signal, { partition, offset }) };
-    const action = state === 'waiting' && { text: 'Retry now', label: `Retry now: ${place}`, press: () => retry([{ partition, offset }]) };
-    return [name, OPEN_STATES[state], attempts, error, due ? { text: nextAttempt(due), sort: due } : null, ...(may.manage ? [action || null] : [])];
+    const action = state === 'waiting' && !cancelled && { text: 'Retry now', label: `Retry now: ${place}`, press: () => retry([{ partition, offset }]) };
+    return [name, stateOf({ state, cancelled }), attempts, error, due ? { text: nextAttempt(due), sort: due } : null, ...(may.manage ? [action || null] : [])];
   }
 
   const options = Object.entries(OPEN_STATES).map(([value, { text }]) => h('option', { value }, text));

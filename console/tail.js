@@ -3,7 +3,7 @@
 import { every, follow, get, look } from './api.js';
 import { button, empty, h, put, say } from './dom.js';
 import { input } from './form.js';
-import { count, moment, rate } from './format.js';
+import { count, counted, rate, start } from './format.js';
 import { cells, read, whole } from './record.js';
 
 /** Records that are kept, and their characters; records shown; those from before the page was opened. */
@@ -12,9 +12,6 @@ const [KEPT, KEPT_TEXT, SHOWN, FORMER] = [1_000, 8_000_000, 200, 50];
 const [PAGE, PARTITIONS] = [100, 50];
 /** People read no faster. */
 const DRAW_MS = 250;
-
-/** Reads where to begin: an offset, or a time of today or another day. @param {string} text */
-const start = (text) => (/^\d+$/.test(text) ? text : `timestamp:${moment(text)}`);
 
 /** @param {Topic} topic @param {AbortSignal} signal @param {boolean} mayPublish */
 export function tail({ name, partition_count: partitions }, signal, mayPublish) {
@@ -32,7 +29,9 @@ export function tail({ name, partition_count: partitions }, signal, mayPublish) 
   const only = input('only', { type: 'number', min: 0, max: partitions - 1, placeholder: 'Partition', onchange: () => live(true) });
   const from = input('from', { placeholder: 'From offset or time', size: 17 });
   const jump = h('form.row', from, h('button', 'Go'));
-  const search = input('search', { type: 'search', id: 'search', placeholder: 'Filter loaded records' });
+  const search = input('search', { type: 'search', id: 'search', placeholder: 'Filter loaded records', 'aria-describedby': 'scope' });
+  const loaded = h('span');
+  const scope = h('p.quiet', { id: 'scope', hidden: true }, 'This filter covers only the ', loaded, '. You can also ', h('a', { href: `#/topics/${name}/search` }, 'search the whole topic'), ' by key and header.');
   const pause = button('Pause', { onclick: () => (stop.signal.aborted ? live() : hold()) });
   const more = button('Next', { onclick: () => page(true) });
   const [state, nothing, body] = [h('p.quiet', { role: 'status' }), h('div'), h('tbody')];
@@ -65,6 +64,8 @@ export function tail({ name, partition_count: partitions }, signal, mayPublish) 
       cells(record).forEach((text, index) => say(body.rows[at].cells[index], text));
     });
     table.hidden = !shown.length;
+    scope.hidden = !wanted;
+    say(loaded, counted(kept.length, 'loaded record'));
     const none = () => (isPage || wanted ? empty('No matching records.') : mayPublish ? empty('No records yet. Publish one here, or in a terminal:', `echo hello | pubsub publish ${name}`) : empty('No records yet.'));
     put(nothing, !shown.length && none());
   }
@@ -158,5 +159,5 @@ export function tail({ name, partition_count: partitions }, signal, mayPublish) 
     if (isFresh) draw();
   });
   live(true);
-  return h('section', h('div.row', pause, partitions > 1 && only, jump, search), state, table, nothing, more);
+  return h('section', h('div.row', pause, partitions > 1 && only, jump, search), state, scope, table, nothing, more);
 }

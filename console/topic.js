@@ -1,4 +1,4 @@
-// One topic: its records, delayed records, keys, partitions, groups and settings.
+// One topic: its records, search, delayed records, keys, partitions, groups and settings.
 
 import { every, get, permitted } from './api.js';
 import { delayed } from './delayed.js';
@@ -7,6 +7,7 @@ import { counted } from './format.js';
 import { groupsOf } from './groups.js';
 import { lookup } from './lookup.js';
 import { publisher } from './publish.js';
+import { search } from './search.js';
 import { settings } from './settings.js';
 import { table } from './table.js';
 import { tail } from './tail.js';
@@ -31,10 +32,11 @@ export function topic(main, signal, [name, tab = '']) {
     say(about, `${counted(seen.partition_count, 'partition')}, each on ${counted(seen.replication_factor, 'broker')} · ${counted(span(seen), 'offset')}`);
     if (!show) {
       const may = await permitted({ topic: name }, signal);
-      const offered = Object.entries({ '': may.read || may.publish, delayed: may.read, keys: may.read && seen.config.compact, partitions: true, groups: true, settings: true }).flatMap(([to, is]) => (is ? to : []));
+      const offered = Object.entries({ '': may.read || may.publish, search: may.read, delayed: may.read, keys: may.read && seen.config.compact, partitions: true, groups: true, settings: true }).flatMap(([to, is]) => (is ? to : []));
       const chosen = offered.includes(tab) ? tab : offered[0];
       put(tabs, ...offered.map((to) => h('a', { href: `#/topics/${name}/${to}`, 'aria-current': to === chosen && 'page' }, to || 'records')));
       show = chosen === 'partitions' ? partitions(body) : () => {};
+      if (chosen === 'search') put(body, search(seen, signal));
       if (chosen === 'delayed') put(body, delayed(seen, signal, may));
       if (chosen === 'keys') put(body, lookup(seen, signal));
       if (chosen === 'groups') groupsOf(body, signal, name);

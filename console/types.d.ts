@@ -214,7 +214,7 @@ type Setting = 'max_in_flight' | 'rate_limit' | 'rate_period_ms' | 'max_attempts
 type Queue = { group: string; topic: string; path: string; may: Record<'manage' | 'redrive', boolean> };
 
 type Place = { partition: number; offset: number };
-type Job = Place & { state: 'in_flight' | 'waiting' | 'dead_lettering'; attempts: number; last_error?: string; next_attempt_ms?: number };
+type Job = Place & { state: 'in_flight' | 'waiting' | 'dead_lettering'; attempts: number; last_error?: string; next_attempt_ms?: number; cancelled?: boolean };
 /** Any record as a job of one group. `record` is missing once the log no longer has it. */
 type JobDetail = Place & {
   state: Job['state'] | 'pending' | 'blocked' | 'finished' | 'removed';
@@ -233,7 +233,29 @@ type Discarded = { discarded: number; already_discarded: number; already_redrive
 type Delayed = { id: string; partition: number; due_ms: number };
 
 type Assignment = { protocol_type: string; assignor: string; client_side: boolean; consumer_protocol: boolean; rebalancing: boolean };
-type Group = { group_id: string; members: Member[]; partitions: Position[]; work?: Work[]; assignment?: Assignment };
+/** Names and patterns, such as `urgent,orders.*`, and the queue settings that matching topics get. */
+type StoredSelector = { topics: string; defaults: Record<string, unknown> };
+type Group = { group_id: string; members: Member[]; partitions: Position[]; work?: Work[]; selectors?: StoredSelector[]; assignment?: Assignment };
 
 /** A record as the text that a broker sent, and what its line shows once it was shown. */
 type Read = { partition: number; offset: number; at: number; text: string; cells?: string[] };
+
+/** A failed request has the response's status, or 0 if no broker responded. */
+type Failure = Error & { status?: number };
+
+/** `filter` holds query parameters. `from` is an offset, `timestamp:<ms>`, or empty for the first record. */
+type Search = { filter: Record<string, string>; from: string; partition?: number };
+/** The offsets `[first, end)` that a search covers in one partition. `end` is missing until a broker reports it. */
+type ScanRange = {
+  partition: number;
+  first: number;
+  next: number;
+  end?: number;
+  /** False while the start is a time that has not been converted to an offset. */
+  isLocated: boolean;
+  /** Consecutive responses that scanned nothing. */
+  stalls: number;
+  failure?: string;
+};
+/** A final outcome cannot be continued. */
+type SearchOutcome = { text: string; kind?: string; isFinal?: boolean };

@@ -263,6 +263,17 @@ test('a job is looked up from the list or by its offset, and is cancelled after 
   await button(page, 'Cancel the job').click();
   await sees(page, 'Cancelled 0:0. It finishes when its worker reports or times out.');
   await fact('State').filter({ hasText: 'in flight, cancelled' }).waitFor();
+  await button(page, 'Cancel the job').waitFor({ state: 'detached' });
+  await button(page, 'Close').click();
+  await page.getByRole('row', { name: '0:0 in flight, cancelled' }).waitFor();
+});
+
+test('a group shows its selectors and their defaults, even before a topic matches', async () => {
+  await api('PATCH', 'groups/shippers', { topic: 'shipments.*', max_attempts: 7 });
+  const page = await open(2, 'groups/shippers');
+  await page.getByRole('table', { name: 'Selectors' }).getByRole('row', { name: 'shipments.* max_attempts: 7' }).waitFor();
+  await sees(page, "pubsub subscribe 'shipments.*' --group-id shippers");
+  await capture(page, 'selectors');
 });
 
 test('dead letters show their reasons and exact values, and are redriven one at a time or all together', async () => {

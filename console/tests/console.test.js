@@ -200,6 +200,12 @@ test('the broker that the page came from dies, and the page goes on through anot
   await page.getByLabel('Value').fill('"still here"');
   await page.getByRole('button', { name: 'Publish' }).click();
   await page.getByRole('cell', { name: '"still here"' }).waitFor();
+
+  // The search needs a response header, which the other broker must expose to this origin.
+  await follow(page, 'search');
+  await page.locator('.search input[name="key"]').fill('absent');
+  await page.getByRole('button', { name: 'Search' }).click();
+  await page.getByText('Finished: no record matches.').waitFor();
   await cluster.heal();
 });
 

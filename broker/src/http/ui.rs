@@ -49,6 +49,8 @@ const FILES: &[(&str, &[u8])] = files![
     "queue.js",
     "record.js",
     "redrive.js",
+    "scan.js",
+    "search.js",
     "session.js",
     "settings.js",
     "style.css",

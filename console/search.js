@@ -1,0 +1,166 @@
+// The search of a whole topic by key and header: its form, its progress and its matches.
+
+import { button, h, put, say } from './dom.js';
+import { form, input, labelled, showWarnings } from './form.js';
+import { clock, count, counted, start } from './format.js';
+import { preview } from './record.js';
+import { scan } from './scan.js';
+import { table } from './table.js';
+
+/** A page is full at this many matches, or at this many characters. */
+const [PAGE_RECORDS_MAX, PAGE_TEXT_MAX] = [100, 8_000_000];
+/** Failed partitions beyond this number are only counted. */
+const FAILURES_SHOWN_MAX = 5;
+
+/** @param {Topic} topic @param {AbortSignal} signal */
+export function search(topic, signal) {
+  const { name, partition_count: partitions } = topic;
+  const place = h('div');
+  let replaced = new AbortController();
+
+  const comparison = h('select', { name: 'comparison' }, h('option', { value: 'key' }, 'Whole key'), h('option', { value: 'key_prefix' }, 'Key prefix'));
+  const fields = h(
+    'div.fields',
+    labelled('Key', input('key', { id: 'search' }), 'Case-sensitive.'),
+    labelled('Match', comparison),
+    labelled('Header condition', input('header', { placeholder: 'kind=order' }), 'NAME=TEXT, or NAME^=PREFIX.'),
+    partitions > 1 && labelled('Partition', input('partition', { type: 'number', min: 0, max: partitions - 1, placeholder: 'all' })),
+    labelled('Start', input('from', { placeholder: 'first record' }), 'An offset or a time, such as 14:30.'),
+  );
+  const ask = form(
+    'Search',
+    async (given) => {
+      const wanted = parse(given);
+      replaced.abort();
+      replaced = new AbortController();
+      put(place, results(scan(topic, wanted), AbortSignal.any([signal, replaced.signal])));
+    },
+    fields,
+  );
+
+  const scope = h('p.quiet', 'Brokers search the whole topic by key and header. To find text in values, ', h('a', { href: `#/topics/${name}/` }, 'filter the loaded records'), '.');
+  return h('section.search', scope, ask, place);
+}
+
+/** Reads the form. Brokers check the condition. @param {(name: string) => string} given @returns {Search} */
+function parse(given) {
+  const [key, header, from, partition] = [given('key'), given('header').trim(), given('from').trim(), given('partition')];
+  if (!key && !header) throw new Error('Enter a key, a header condition, or both.');
+
+  /** @type {Search['filter']} */
+  const filter = {};
+  if (key) filter[given('comparison')] = key;
+  if (header) filter.filter = header.startsWith('header:') ? header : `header:${header}`;
+  return { filter, from: from && start(from), partition: partition ? Number(partition) : undefined };
+}
+
+/** Runs a scan, and shows its progress and one page of its matches. @param {ReturnType<typeof scan>} scanner @param {AbortSignal} signal */
+function results(scanner, signal) {
+  const page = matches();
+  const [bar, scanned] = [h('progress', { 'aria-label': 'Offsets scanned' }), h('span.quiet')];
+  const [state, warnings] = [h('p', { role: 'status', tabindex: -1 }), h('div.warnings', { role: 'status' })];
+  /** Set while the scan runs. @type {AbortController | undefined} */
+  let running;
+  const toggle = button('', { onclick: () => (running ? running.abort() : run()) });
+
+  async function run() {
+    running = new AbortController();
+    const stopped = AbortSignal.any([signal, running.signal]);
+    say(toggle, 'Stop');
+    announce({ text: 'Searching…' });
+
+    const outcome = await fillPage(stopped).then(summary, (error) => (stopped.aborted ? { text: 'Stopped.' } : explain(error)));
+    running = undefined;
+    say(toggle, 'Continue');
+    announce(outcome);
+
+    if (outcome.isFinal && document.activeElement === toggle) state.focus();
+    toggle.hidden = Boolean(outcome.isFinal);
+  }
+
+  /** @param {AbortSignal} stopped */
+  async function fillPage(stopped) {
+    await scanner.prepare(stopped);
+    drawProgress();
+
+    // After a full page, the next match starts a new one.
+    while (scanner.hasMore()) {
+      const found = await scanner.step(page.capacity(), stopped);
+      page.add(found);
+      drawProgress();
+      if (found.length && page.isFull()) return;
+    }
+  }
+
+  function drawProgress() {
+    const progress = scanner.progress();
+    Object.assign(bar, { max: progress.total || 1, value: progress.scanned });
+    say(scanned, `${count(progress.scanned)} of ${counted(progress.total, 'offset')} scanned`);
+    showWarnings(warnings, describeFailures(scanner.failed()));
+  }
+
+  /** @returns {SearchOutcome} */
+  function summary() {
+    const found = counted(page.total(), 'matching record');
+    if (scanner.hasMore()) return { text: `${found} so far. Continue to replace this page with the next.` };
+    if (scanner.failed().length) return { text: `Incomplete: ${found} so far. Continue to retry the failed partitions.`, kind: 'warn' };
+    if (page.total()) return { text: `Finished: ${found}.`, kind: 'good', isFinal: true };
+    return { text: scanner.progress().total ? 'Finished: no record matches.' : 'There are no records to search from this start.', isFinal: true };
+  }
+
+  /** @param {SearchOutcome} outcome */
+  function announce({ text, kind = '' }) {
+    state.className = kind;
+    say(state, text);
+    // A bar without a value is animated, as if the search were running.
+    if (!running && bar.position < 0) bar.value = 0;
+  }
+
+  run();
+  return h('div.results', h('div.row', bar, scanned, toggle), state, warnings, page.element);
+}
+
+/** Explains why a search has stopped. @param {Failure} failure @returns {SearchOutcome} */
+function explain({ status, message }) {
+  // An automatic retry would keep taking the quota from the tenant's applications.
+  if (status === 429) return { text: `Stopped by a rate limit, because every scanned record counts as read. Wait, then continue. The broker reported: ${message}`, kind: 'warn' };
+  if (status === 422) return { text: `Invalid search: ${message.replace(/^filter: /, '')}`, kind: 'bad', isFinal: true };
+  return { text: message, kind: 'bad' };
+}
+
+/** @param {ScanRange[]} failed */
+function describeFailures(failed) {
+  const texts = failed.slice(0, FAILURES_SHOWN_MAX).map(({ partition, failure }) => `Partition ${partition} could not be searched: ${failure}`);
+  const others = failed.length - texts.length;
+  return others ? [...texts, `${counted(others, 'more partition')} could not be searched.`] : texts;
+}
+
+/** One page of matches. A full page stays until there is a match for the next. */
+function matches() {
+  const [shown, range] = [table('Matches', ['Offset', 'Time', '*Key', '*Value'], true), h('p.quiet')];
+  const element = h('div.pager', { hidden: true }, shown.element, range);
+  /** @type {Cell[][]} */
+  let rows = [];
+  let [size, total] = [0, 0];
+
+  const isFull = () => rows.length >= PAGE_RECORDS_MAX || size >= PAGE_TEXT_MAX;
+
+  /** @param {Read[]} records */
+  function add(records) {
+    if (!records.length) return;
+    if (isFull()) [rows, size] = [[], 0];
+
+    for (const { partition, offset, at, text } of records) {
+      const place = `${partition}:${offset}`;
+      rows.push([place, { text: clock(at, true), sort: at }, ...preview(`Record ${place}`, text, at)]);
+      size += text.length;
+    }
+    total += records.length;
+
+    shown.fill(rows);
+    say(range, `Matches ${count(total - rows.length + 1)}–${count(total)}`);
+    element.hidden = false;
+  }
+
+  return { element, add, isFull, capacity: () => PAGE_RECORDS_MAX - (isFull() ? 0 : rows.length), total: () => total };
+}
