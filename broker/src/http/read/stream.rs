@@ -84,13 +84,13 @@ pub(crate) async fn stream(
     Segments(name): Segments<String>,
     call: Call,
 ) -> ServiceResult<Response> {
-    let response = open_topic(&app, &name, &call).await;
-    or_come_back(is_event_source(&call.headers), response)
+    let is_browser = is_event_source(&call.headers);
+    or_come_back(is_browser, open_topic(&app, &name, call).await)
 }
 
-async fn open_topic(app: &App, name: &str, call: &Call) -> ServiceResult<Response> {
-    let mut wanted = options::parse(call)?;
-    let resumed = options::resumed(call, EventId::parse)?;
+async fn open_topic(app: &App, name: &str, call: Call) -> ServiceResult<Response> {
+    let mut wanted = options::parse(&call)?;
+    let resumed = options::resumed(&call, EventId::parse)?;
     let cx = restrict(&call.cx, name, &mut wanted)?;
 
     let topic = app.topic(&cx, name).await?;
@@ -139,14 +139,14 @@ async fn open_topic(app: &App, name: &str, call: &Call) -> ServiceResult<Respons
     )
 )]
 pub(crate) async fn stream_topics(State(app): State<App>, call: Call) -> ServiceResult<Response> {
-    let response = open_selector(&app, &call).await;
-    or_come_back(is_event_source(&call.headers), response)
+    let is_browser = is_event_source(&call.headers);
+    or_come_back(is_browser, open_selector(&app, call).await)
 }
 
-async fn open_selector(app: &App, call: &Call) -> ServiceResult<Response> {
-    let selector = options::selector(call)?;
-    let wanted = options::parse(call)?;
-    let resumed = options::resumed(call, Position::parse)?;
+async fn open_selector(app: &App, call: Call) -> ServiceResult<Response> {
+    let selector = options::selector(&call)?;
+    let wanted = options::parse(&call)?;
+    let resumed = options::resumed(&call, Position::parse)?;
     if matches!(wanted.start, Start::Offset(_)) {
         let msg = "each partition has its own offsets: use earliest, latest or a time";
         return Err(ServiceError::field("value_error", &["query", "from"], msg));
@@ -157,7 +157,7 @@ async fn open_selector(app: &App, call: &Call) -> ServiceResult<Response> {
         return Ok(events(Body::empty()));
     }
     let source = Source::Selector(selector, resumed);
-    open(app, source, wanted, call.cx.clone()).await
+    open(app, source, wanted, call.cx).await
 }
 
 /// Streams one partition to an anonymous reader. No committed offset is read or written.
