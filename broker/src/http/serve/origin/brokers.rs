@@ -14,12 +14,11 @@
 //! - The origin is this broker's own address. The ordinary same-origin check handles that case,
 //!   based on what the browser reports.
 
-use super::{Origins, fits};
+use super::{EXPOSED_HEADERS, Origins, fits};
 use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderName, HeaderValue, Method, StatusCode, header};
-use pubsub_core::wire::client::{BROKER_HEADER, REQUEST_ID_HEADER};
 
 /// The headers and methods that CORS preflight responses allow. They must be listed because the
 /// console uses headers and methods that browsers do not permit without a preflight.
@@ -75,7 +74,7 @@ pub(crate) async fn answer(origin: HeaderValue, request: Request, next: Next) ->
     let headers = response.headers_mut();
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     headers.append(header::VARY, HeaderValue::from_static("origin"));
-    for name in [BROKER_HEADER, REQUEST_ID_HEADER] {
+    for name in EXPOSED_HEADERS {
         headers.append(
             header::ACCESS_CONTROL_EXPOSE_HEADERS,
             HeaderName::from_static(name).into(),
