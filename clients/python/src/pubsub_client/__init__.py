@@ -17,6 +17,7 @@ from .queues import DeadLetterRecord, JobDetail, OpenJob
 from .records import Delivery, NewRecord, Record, TakenRecord, partition_of_key
 from .retry import RetryPolicy
 from .stream import AsyncStream, Stream
+from .tokens import EndUserToken
 from .transport import VERSION as __version__
 from .transport import Settings
 from .work import Dead, DeadLetter, Release, Retry, Snooze
@@ -35,6 +36,7 @@ __all__ = [
     "DeadLetterRecord",
     "DelayedRecord",
     "Delivery",
+    "EndUserToken",
     "JobDetail",
     "NewRecord",
     "OpenJob",

@@ -11,6 +11,7 @@ import httpx
 from . import checks, delayed, queues
 from .delayed import DelayedRecord
 from .queues import DeadLetterRecord, JobDetail, OpenJob, Positions
+from .selection import SELECTORS, Texts, is_selector, topic_text
 from .steps import run, run_async
 from .transport import Request, Transport, segment
 
@@ -51,6 +52,7 @@ _WORK_SETTINGS = (
     "rate_limit",
     "rate_period_ms",
     "dead_letters",
+    "defaults_only",
 )
 #: Who keeps records for less than an hour may have meant seconds: a month of them is less.
 _RETENTION_SHORT = 3_600_000
@@ -118,13 +120,13 @@ def _group(method: str, group: str) -> Request:
     return Request(method, f"/groups/{segment(group)}", repeatable=method != "DELETE")
 
 
-def _alter_group(group: str, topic: str, settings: Mapping[str, Any]) -> Request:
-    checks.text("topic", topic)
+def _alter_group(group: str, topic: Texts, settings: Mapping[str, Any]) -> Request:
+    topic = topic_text(topic)
     # That is no name in Python.
     settings = {"from" if name == "from_" else name: value for name, value in settings.items()}
     for name in settings:
         checks.known(name, _WORK_SETTINGS, "alter_group")
-    return Request("PATCH", f"/groups/{segment(group)}", body={"topic": topic, **settings})
+    return Request("PATCH", f"/groups/{segment(group)}", body={"topic": topic, **settings}, feature=SELECTORS if is_selector(topic) else None)
 
 
 class Admin:
@@ -218,7 +220,7 @@ class Admin:
         """Describe one group: members, positions, lag."""
         return self._call(_group("GET", group))
 
-    def alter_group(self, group: str, topic: str, **settings: Any) -> Json:
+    def alter_group(self, group: str, topic: Texts, **settings: Any) -> Json:
         """Change how the workers of a group take single records of a topic; neither needs workers yet. What is not named stays.
 
         Settings are `max_attempts` (10), `ack_wait_ms` (30000), `dead_letter_topic` (`<topic>.dead`), `ordered` (one record of a key at a
@@ -229,15 +231,17 @@ class Admin:
         `dead_letters` (`own` or `all`: whose dead letters the group receives from a dead-letter topic).
         `dead_letter_retention_ms` sets the retention of the dead-letter topic (0 is no limit), and requires `manage` on that topic.
 
+        Settings for a selector apply to the topics that match now, and are stored for later ones. `defaults_only=True` only stores them.
+
         The brokers' `warnings` about the change are logged, and are also in the result.
         """
         return _log_warnings(f"group {group}, topic {topic}", self._call(_alter_group(group, topic, settings)))
 
-    def pause_group(self, group: str, topic: str) -> Json:
+    def pause_group(self, group: str, topic: Texts) -> Json:
         """Stop giving the group's workers records of a topic. Running jobs can still finish."""
         return self.alter_group(group, topic, paused=True)
 
-    def resume_group(self, group: str, topic: str) -> Json:
+    def resume_group(self, group: str, topic: Texts) -> Json:
         """Undo `pause_group`."""
         return self.alter_group(group, topic, paused=False)
 
@@ -372,15 +376,15 @@ class AsyncAdmin:
         """As `Admin.group`."""
         return await self._call(_group("GET", group))
 
-    async def alter_group(self, group: str, topic: str, **settings: Any) -> Json:
+    async def alter_group(self, group: str, topic: Texts, **settings: Any) -> Json:
         """As `Admin.alter_group`."""
         return _log_warnings(f"group {group}, topic {topic}", await self._call(_alter_group(group, topic, settings)))
 
-    async def pause_group(self, group: str, topic: str) -> Json:
+    async def pause_group(self, group: str, topic: Texts) -> Json:
         """As `Admin.pause_group`."""
         return await self.alter_group(group, topic, paused=True)
 
-    async def resume_group(self, group: str, topic: str) -> Json:
+    async def resume_group(self, group: str, topic: Texts) -> Json:
         """As `Admin.resume_group`."""
         return await self.alter_group(group, topic, paused=False)
 

@@ -8,16 +8,18 @@ from typing import Awaitable, Callable, Iterable, Optional, Union
 
 import httpx
 
-from . import checks, lookup
+from . import checks, lookup, tokens
 from .admin import Admin, AsyncAdmin
 from .brokers import BrokerBook, broker_list
 from .connections import AsyncConnections, Connections
-from .consumer import AsyncConsumer, Consumer, ConsumerCore
+from .consumer import AsyncConsumer, Consumer, consumer_core
 from .options import ConsumerSettings, Start, Stop, StreamSettings, WorkSettings
 from .producer import AsyncProducer, Producer, ProducerCore, ProducerSettings
 from .records import Record, TakenRecord
+from .selection import Texts, filter_query
 from .steps import run, run_async
 from .stream import AsyncStream, Stream
+from .tokens import EndUserToken
 from .tracing import receiving
 from .transport import Settings, Transport
 from .work import Receipts, Verdict, Work, released
@@ -39,6 +41,9 @@ class Client:
 
     `ca_file`, or `PUBSUB_CA_FILE`, names the authorities (PEM) that `https://` brokers are checked against. `token` lets the program in
     where brokers ask who it is; pods have one. `tracing=False` turns OpenTelemetry spans off. Use it in a `with` block, or close it.
+
+    Consumers, streams and workers accept a selector as `topic`: a list of names and patterns such as `orders.*`, or the same items
+    separated by commas.
     """
 
     @checks.named_options
@@ -84,7 +89,7 @@ class Client:
     @checks.named_options
     def consumer(
         self,
-        topic: str,
+        topic: Texts,
         *,
         group: Optional[str] = None,
         consumer: Optional[str] = None,
@@ -95,32 +100,39 @@ class Client:
         standby: bool = True,
         prefer_replica: Optional[int] = None,
         work_timeout: float = 300.0,
+        key: Optional[Texts] = None,
+        key_prefix: Optional[Texts] = None,
+        filter: Optional[Texts] = None,
     ) -> Consumer:
-        """Return a consumer of a topic; `ConsumerSettings` explains the settings. It joins its group with the first poll."""
+        """Return a consumer of a topic or a selector; `ConsumerSettings` explains the settings. It joins its group with the first poll."""
+        matching = filter_query(key, key_prefix, filter)
         settings = ConsumerSettings(
-            group, consumer, start, auto_commit, max_records, wait, standby, prefer_replica, work_timeout
+            group, consumer, start, auto_commit, max_records, wait, standby, prefer_replica, work_timeout, matching
         )
-        return Consumer(ConsumerCore(self._transport.fork(), topic, settings), self._http)
+        return Consumer(consumer_core(self._transport.fork(), topic, settings), self._http)
 
     @checks.named_options
     def stream(
         self,
-        topic: str,
+        topic: Texts,
         *,
         group: Optional[str] = None,
         consumer: Optional[str] = None,
         start: Start = None,
         commit: str = "auto",
         last_event_id: Optional[str] = None,
+        key: Optional[Texts] = None,
+        key_prefix: Optional[Texts] = None,
+        filter: Optional[Texts] = None,
     ) -> Stream:
         """Return a stream of server-sent events; `StreamSettings` explains the settings. It opens with the first record."""
-        settings = StreamSettings(group, consumer, start, commit, last_event_id)
+        settings = StreamSettings(group, consumer, start, commit, last_event_id, filter_query(key, key_prefix, filter))
         return Stream(self._transport.fork(), self._http, topic, settings)
 
     @checks.named_options
     def work(
         self,
-        topic: str,
+        topic: Texts,
         group: str,
         handler: Callable[[TakenRecord], object],
         *,
@@ -130,6 +142,7 @@ class Client:
         stop: Optional[Stop] = None,
         grace_period: Optional[float] = None,
         work_timeout: Optional[float] = None,
+        priority: bool = False,
     ) -> None:
         """Call a handler for each record of a topic, which the group's workers share; `WorkSettings` explains the settings.
 
@@ -138,23 +151,25 @@ class Client:
         threads. The worker waits through outages. It stops on `stop`, Ctrl-C and SIGTERM: `record.stopping` is set, and running handlers
         get `grace_period` to finish.
         """
-        settings = WorkSettings(workers, work_max, wait, stop, grace_period, work_timeout)
+        settings = WorkSettings(workers, work_max, wait, stop, grace_period, work_timeout, priority)
         work(WorkerCore(self._transport.fork(), topic, group, handler, settings), self._http)
 
     @checks.named_options
-    def take(self, topic: str, group: str, *, max_records: int = 1, wait: float = 15.0) -> list[TakenRecord]:
+    def take(
+        self, topic: Texts, group: str, *, max_records: int = 1, wait: float = 15.0, priority: bool = False
+    ) -> list[TakenRecord]:
         """Wait for records that no other worker of the group has; there are none at the end of the wait.
 
         They are the caller's until it says what became of them with `ack`, or for 30 s, if nothing was said of the group. `work` does
         all that.
         """
-        steps = Work(self._transport, topic, group).take(max_records, wait)
-        return run(receiving(self._transport, topic, group, steps), self._http)
+        steps = Work(self._transport, topic, group, priority=priority).take(max_records, wait)
+        return run(receiving(self._transport, group, steps), self._http)
 
     @checks.named_options
     def ack(
         self,
-        topic: str,
+        topic: Texts,
         group: str,
         *,
         done: Receipts = (),
@@ -179,6 +194,16 @@ class Client:
     def get(self, topic: str, key: Union[str, bytes]) -> Optional[Record]:
         """Return the newest record of a key in a compacted topic, or None if the key is missing or was deleted."""
         return run(lookup.get(self._transport, topic, key), self._http)
+
+    @checks.named_options
+    def end_user_token(
+        self, topic: str, subject: str, *, key: Optional[Texts] = None, key_prefix: Optional[Texts] = None, ttl: Optional[float] = None
+    ) -> EndUserToken:
+        """Return a token with which the end user `subject` can read some keys of a topic for `ttl` seconds (default 900).
+
+        The caller needs the `read` permission. Each prefix must end in a delimiter, such as `/`.
+        """
+        return run(tokens.issue(self._transport, topic, subject, key, key_prefix, ttl), self._http)
 
     def close(self) -> None:
         """Close all connections."""
@@ -241,7 +266,7 @@ class AsyncClient:
     @checks.named_options
     def consumer(
         self,
-        topic: str,
+        topic: Texts,
         *,
         group: Optional[str] = None,
         consumer: Optional[str] = None,
@@ -252,32 +277,39 @@ class AsyncClient:
         standby: bool = True,
         prefer_replica: Optional[int] = None,
         work_timeout: float = 300.0,
+        key: Optional[Texts] = None,
+        key_prefix: Optional[Texts] = None,
+        filter: Optional[Texts] = None,
     ) -> AsyncConsumer:
         """As `Client.consumer`."""
+        matching = filter_query(key, key_prefix, filter)
         settings = ConsumerSettings(
-            group, consumer, start, auto_commit, max_records, wait, standby, prefer_replica, work_timeout
+            group, consumer, start, auto_commit, max_records, wait, standby, prefer_replica, work_timeout, matching
         )
-        return AsyncConsumer(ConsumerCore(self._transport.fork(), topic, settings), self._http)
+        return AsyncConsumer(consumer_core(self._transport.fork(), topic, settings), self._http)
 
     @checks.named_options
     def stream(
         self,
-        topic: str,
+        topic: Texts,
         *,
         group: Optional[str] = None,
         consumer: Optional[str] = None,
         start: Start = None,
         commit: str = "auto",
         last_event_id: Optional[str] = None,
+        key: Optional[Texts] = None,
+        key_prefix: Optional[Texts] = None,
+        filter: Optional[Texts] = None,
     ) -> AsyncStream:
         """As `Client.stream`."""
-        settings = StreamSettings(group, consumer, start, commit, last_event_id)
+        settings = StreamSettings(group, consumer, start, commit, last_event_id, filter_query(key, key_prefix, filter))
         return AsyncStream(self._transport.fork(), self._http, topic, settings)
 
     @checks.named_options
     async def work(
         self,
-        topic: str,
+        topic: Texts,
         group: str,
         handler: Callable[[TakenRecord], Awaitable[object]],
         *,
@@ -287,21 +319,24 @@ class AsyncClient:
         stop: Optional[Stop] = None,
         grace_period: Optional[float] = None,
         work_timeout: Optional[float] = None,
+        priority: bool = False,
     ) -> None:
         """As `Client.work`. Cancelling its task stops the worker; cancelling it again ends the grace period, which cancels handlers."""
-        settings = WorkSettings(workers, work_max, wait, stop, grace_period, work_timeout)
+        settings = WorkSettings(workers, work_max, wait, stop, grace_period, work_timeout, priority)
         await work_async(WorkerCore(self._transport.fork(), topic, group, handler, settings), self._http)
 
     @checks.named_options
-    async def take(self, topic: str, group: str, *, max_records: int = 1, wait: float = 15.0) -> list[TakenRecord]:
+    async def take(
+        self, topic: Texts, group: str, *, max_records: int = 1, wait: float = 15.0, priority: bool = False
+    ) -> list[TakenRecord]:
         """As `Client.take`."""
-        steps = Work(self._transport, topic, group).take(max_records, wait)
-        return await run_async(receiving(self._transport, topic, group, steps), self._http)
+        steps = Work(self._transport, topic, group, priority=priority).take(max_records, wait)
+        return await run_async(receiving(self._transport, group, steps), self._http)
 
     @checks.named_options
     async def ack(
         self,
-        topic: str,
+        topic: Texts,
         group: str,
         *,
         done: Receipts = (),
@@ -324,6 +359,13 @@ class AsyncClient:
     async def get(self, topic: str, key: Union[str, bytes]) -> Optional[Record]:
         """As `Client.get`."""
         return await run_async(lookup.get(self._transport, topic, key), self._http)
+
+    @checks.named_options
+    async def end_user_token(
+        self, topic: str, subject: str, *, key: Optional[Texts] = None, key_prefix: Optional[Texts] = None, ttl: Optional[float] = None
+    ) -> EndUserToken:
+        """As `Client.end_user_token`."""
+        return await run_async(tokens.issue(self._transport, topic, subject, key, key_prefix, ttl), self._http)
 
     async def close(self) -> None:
         """Close all connections."""

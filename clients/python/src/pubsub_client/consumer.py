@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import time
 from types import TracebackType
-from typing import Any, AsyncIterator, Coroutine, Iterable, Iterator, Mapping, Optional
+from typing import Any, AsyncIterator, Coroutine, Iterable, Iterator, Mapping, Optional, Union
 
 import httpx
 
@@ -19,9 +19,11 @@ from .member import ErrorWatch, Member, has_position, log_start
 from .options import ConsumerSettings, start_for_brokers
 from .places import Places
 from .records import Record, place_of
+from .selection import FILTERS, Texts, is_selector, topic_text
 from .session import Heartbeats, Session, leave
 from .steps import Pause, Steps, run, run_async
 from .stopping import Block
+from .topics import TopicsCore
 from .tracing import receiving
 from .transport import Reply, Request, Transport, segment
 
@@ -43,7 +45,6 @@ class ConsumerCore:
     """The steps of consuming one topic, for threads and for asyncio."""
 
     def __init__(self, transport: Transport, topic: str, settings: ConsumerSettings) -> None:
-        checks.text("topic", topic)
         self.transport = transport
         self.topic = topic
         self.settings = settings
@@ -59,17 +60,17 @@ class ConsumerCore:
         self._topic_id: Optional[str] = None
         self._refusals = 0
 
-    def partitions(self) -> list[int]:
-        """Return the partitions that may be read now."""
-        return [] if self._member.is_taken_over else list(self.assigned)
+    def assignment(self) -> dict[str, list[int]]:
+        """Return the partitions that may be read now, by topic."""
+        return {self.topic: [] if self._member.is_taken_over else list(self.assigned)}
 
     def poll(self) -> Steps[list[Record]]:
         """Wait for records and hand them out; there are none at the end of the wait."""
-        return receiving(self.transport, self.topic, self.settings.group, self._poll())
+        return receiving(self.transport, self.settings.group, self._poll())
 
     def next(self) -> Steps[Record]:
         """Wait for a record and hand it out."""
-        return (yield from receiving(self.transport, self.topic, self.settings.group, self._next()))[0]
+        return (yield from receiving(self.transport, self.settings.group, self._next()))[0]
 
     def _poll(self) -> Steps[list[Record]]:
         yield from self._go_on()
@@ -226,14 +227,22 @@ class ConsumerCore:
                 yield from self._refused(error)
 
     def _ask(self) -> Steps[None]:
-        """Ask brokers for records until there are some, or the wait is over."""
+        """Poll until there are records, or until the wait is over and a filter has no backlog left to scan."""
         end = time.monotonic() + min(self.settings.wait, self._session.interval)
         while True:
             asked = time.monotonic()
             wait = max(end - asked, 0.0)
+            offsets = self._next_offsets()
             reply = yield from self.transport.send(self._request(wait))
             self._refusals = 0
-            if self._take(reply) or time.monotonic() - asked >= wait / 2:
+            if self._take(reply):
+                return
+
+            if self.settings.filter and self._next_offsets() != offsets:
+                if time.monotonic() < end or any(part["lag"] for part in reply.json()["partitions"]):
+                    continue
+                return
+            if time.monotonic() - asked >= wait / 2:
                 return
             # A broker that is stopping lets go of its readers.
             yield from self.transport.pass_over(reply.broker)
@@ -245,18 +254,21 @@ class ConsumerCore:
             if self._places[partition].keep:
                 yield from self._commit_to(partition, self._places[partition].start - 1)
 
+    def _next_offsets(self) -> str:
+        return ",".join(f"{partition}:{self._places[partition].next}" for partition in self.assigned)
+
     def _request(self, wait: float) -> Request:
-        places = ",".join(f"{partition}:{self._places[partition].next}" for partition in self.assigned)
         query: dict[str, object] = {
             "topic": self.topic,
             "partition": self.assigned[0] if len(self.assigned) == 1 else None,
-            "from_offset": places,
+            "from_offset": self._next_offsets(),
             "max_records": self.settings.max_records,
             "timeout_ms": round(wait * 1000),
             "prefer_replica": self.settings.prefer_replica,
+            **self.settings.filter,
             **self._member.fields(self._session.epoch),
         }
-        return Request("GET", "/poll", query, patience=wait + _ANSWER_SLACK)
+        return Request("GET", "/poll", query, patience=wait + _ANSWER_SLACK, feature=FILTERS if self.settings.filter else None)
 
     def _take(self, reply: Reply) -> bool:
         """Take an answer in; return whether it holds records."""
@@ -382,20 +394,34 @@ class ConsumerCore:
         return int(answer["records"][0]["offset"] if answer["records"] else answer["next_offset"])
 
 
+Core = Union[ConsumerCore, TopicsCore]
+
+
+def consumer_core(transport: Transport, topic: Texts, settings: ConsumerSettings) -> Core:
+    """Return the steps of consuming a topic or a selector."""
+    text = topic_text(topic)
+    return TopicsCore(transport, text, settings) if is_selector(text) else ConsumerCore(transport, text, settings)
+
+
 class Consumer:
-    """Reads one topic. Iterate over it, or call `poll`; use it in a `with` block, which leaves the group at its end.
+    """Reads a topic or a selector. Iterate over it, or call `poll`; use it in a `with` block, which leaves the group at its end.
 
     Not for several threads at once.
     """
 
-    def __init__(self, core: ConsumerCore, http: httpx.Client) -> None:
+    def __init__(self, core: Core, http: httpx.Client) -> None:
         self._core = core
         self._http = http
 
     @property
     def partitions(self) -> list[int]:
-        """The partitions that this consumer may read now."""
-        return self._core.partitions()
+        """The partitions that this consumer may read now. With a selector, use `assignment`."""
+        return [partition for partitions in self.assignment.values() for partition in partitions]
+
+    @property
+    def assignment(self) -> dict[str, list[int]]:
+        """The partitions that this consumer may read now, by topic."""
+        return self._core.assignment()
 
     @property
     def brokers(self) -> list[str]:
@@ -407,6 +433,7 @@ class Consumer:
 
         The list is empty when none came in time, and once before partitions go to other members: what was finished in them
         can be committed until the next call. After an error the call can be made again; the place is kept.
+        With a filter, the call outlasts the wait while it scans a backlog, so an empty list means that nothing matched up to the end.
         """
         return run(self._core.poll(), self._http)
 
@@ -451,14 +478,19 @@ class Consumer:
 class AsyncConsumer:
     """As `Consumer`, for asyncio: `async with`, `async for`, `await poll()`."""
 
-    def __init__(self, core: ConsumerCore, http: httpx.AsyncClient) -> None:
+    def __init__(self, core: Core, http: httpx.AsyncClient) -> None:
         self._core = core
         self._http = http
 
     @property
     def partitions(self) -> list[int]:
-        """The partitions that this consumer may read now."""
-        return self._core.partitions()
+        """The partitions that this consumer may read now. With a selector, use `assignment`."""
+        return [partition for partitions in self.assignment.values() for partition in partitions]
+
+    @property
+    def assignment(self) -> dict[str, list[int]]:
+        """The partitions that this consumer may read now, by topic."""
+        return self._core.assignment()
 
     @property
     def brokers(self) -> list[str]:

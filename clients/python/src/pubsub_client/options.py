@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Optional, Protocol, Union
+from typing import Mapping, Optional, Protocol, Union
 
 from . import checks
 
@@ -29,6 +29,11 @@ def _check_start(start: Start) -> None:
             raise ValueError(f"start is {start}, which has no time zone: add one, as datetime.now(timezone.utc) does")
     elif start is not None and not isinstance(start, str):
         checks.whole("start", start)
+
+
+def _check_filter(settings: Union[ConsumerSettings, StreamSettings]) -> None:
+    if settings.filter and (settings.group is not None or settings.consumer is not None):
+        raise ValueError("a filter cannot be combined with group or consumer: use a work queue with a filter")
 
 
 @dataclass(frozen=True)
@@ -55,8 +60,11 @@ class ConsumerSettings:
     prefer_replica: Optional[int] = None
     #: Longest work on records that were handed out, with a group: partitions are kept for so long, and then others may take them.
     work_timeout: float = 300.0
+    #: The options `key`, `key_prefix` and `filter`. A record needs one of the keys or prefixes, and must meet all conditions.
+    filter: Mapping[str, list[str]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
+        _check_filter(self)
         checks.optional_name("group", self.group)
         checks.optional_name("consumer", self.consumer)
         _check_start(self.start)
@@ -85,8 +93,11 @@ class StreamSettings:
     commit: str = "auto"
     #: Goes on behind this event of an earlier stream.
     last_event_id: Optional[str] = None
+    #: The options `key`, `key_prefix` and `filter`. A record needs one of the keys or prefixes, and must meet all conditions.
+    filter: Mapping[str, list[str]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
+        _check_filter(self)
         checks.optional_name("group", self.group)
         checks.optional_name("consumer", self.consumer)
         if self.commit not in ("auto", "manual"):
@@ -121,8 +132,11 @@ class WorkSettings:
     grace_period: Optional[float] = None
     #: The standard name of `work_max`, which it overrides.
     work_timeout: Optional[float] = None
+    #: With a selector: take from a later item only while no earlier one has a record to deliver. By default, topics take turns.
+    priority: bool = False
 
     def __post_init__(self) -> None:
+        checks.flag("priority", self.priority)
         if self.grace_period is not None:
             checks.seconds("grace_period", self.grace_period, _GRACE_PERIOD_MAX)
         if self.work_timeout is not None:

@@ -37,6 +37,8 @@ class OpenJob:
     last_error: str | None
     #: Milliseconds since 1970.
     next_attempt_ms: int | None
+    #: Whether the job was cancelled in flight, and finishes when its worker reports or times out.
+    cancelled: bool = False
 
 
 @dataclass(frozen=True)
@@ -75,7 +77,15 @@ def jobs(group: str, topic: str, state: str | None) -> Listing[OpenJob]:
 
     def read(page: Mapping[str, Any]) -> list[OpenJob]:
         return [
-            OpenJob(job["partition"], job["offset"], job["state"], job["attempts"], job.get("last_error"), job.get("next_attempt_ms"))
+            OpenJob(
+                partition=job["partition"],
+                offset=job["offset"],
+                state=job["state"],
+                attempts=job["attempts"],
+                last_error=job.get("last_error"),
+                next_attempt_ms=job.get("next_attempt_ms"),
+                cancelled=job.get("cancelled", False),
+            )
             for job in page["jobs"]
         ]
 

@@ -6,7 +6,7 @@ import base64
 import threading
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Any, Mapping, Optional, Protocol, Union
+from typing import Any, Container, Mapping, Optional, Protocol, Union
 
 #: CRC-32C, by bytes.
 _CRC_TABLE: list[int] = []
@@ -154,11 +154,11 @@ class Delivery:
         return f"{type(self).__name__}({', '.join(f'{name}={getattr(self, name)!r}' for name in names)})"
 
 
-def place_of(record: Record, topic: str) -> tuple[int, int]:
-    """Return the partition and offset of a record that is to be committed; refuse what is no record of the topic."""
+def place_of(record: Record, topic: str, matches: Container[str] = ()) -> tuple[int, int]:
+    """Return the partition and offset of a record to commit. It must be from `topic`, or from one of the `matches` of that selector."""
     if not isinstance(record, Record):
         raise TypeError(f"commit was given {record!r}: pass the last processed record, or omit the argument to commit all")
-    if record.topic != topic:
+    if record.topic != topic and record.topic not in matches:
         raise ValueError(f"commit was given a record of {record.topic}, but this consumer reads {topic}")
     return record.partition, record.offset
 

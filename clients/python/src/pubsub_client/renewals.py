@@ -7,6 +7,7 @@ import time
 from dataclasses import dataclass
 
 from .errors import PubsubError, ReceiptExpired
+from .records import TakenRecord
 from .steps import Beside, Pause, Steps, Turn
 from .work import Verdict, Work
 
@@ -29,17 +30,18 @@ class Renewals(Beside):
     def __init__(self, work: Work) -> None:
         # Which broker the worker asks next is not for renewals to decide.
         self._work = work.fork()
-        self._held: dict[str, _Held] = {}
+        #: By topic and receipt.
+        self._held: dict[tuple[str, str], _Held] = {}
         self._sending = Turn()
         self._ended = False
 
-    def begin(self, receipt: str, ack_wait: float) -> None:
+    def begin(self, record: TakenRecord, ack_wait: float) -> None:
         """Renew a record from now on: it is worked on."""
-        self._held[receipt] = _Held(time.monotonic(), ack_wait / 3)
+        self._held[record.topic, record.receipt] = _Held(time.monotonic(), ack_wait / 3)
 
-    def end(self, receipt: str, failed: bool) -> Steps[bool]:
+    def end(self, record: TakenRecord, failed: bool) -> Steps[bool]:
         """Stop to renew a record; return whether it still was this worker's, as far as known."""
-        still = self._held.pop(receipt, None) is not None
+        still = self._held.pop((record.topic, record.receipt), None) is not None
         if failed:
             # A renewal that comes behind the news of a failure would take the record back.
             yield self._sending
@@ -64,16 +66,19 @@ class Renewals(Beside):
                     self._sending.give_back()
 
     def _renew(self, now: float, interval: float) -> Steps[None]:
-        receipts = []
-        for receipt, held in list(self._held.items()):
+        receipts: dict[str, list[str]] = {}
+        for (topic, receipt), held in list(self._held.items()):
             held.renewed = now
-            receipts.append(receipt)
-        if not receipts:
-            return
+            receipts.setdefault(topic, []).append(receipt)
+
+        for topic, of_topic in receipts.items():
+            yield from self._renew_in(self._work.of_topic(topic), of_topic, interval)
+
+    def _renew_in(self, work: Work, receipts: list[str], interval: float) -> Steps[None]:
         try:
             # A broker that hangs must leave time to ask another one.
-            yield from self._work.ack(Verdict({"renew": receipts}), patience=interval)
+            yield from work.ack(Verdict({"renew": receipts}), patience=interval)
         except ReceiptExpired as error:
-            self._work.tell_expired(receipt for receipt in error.receipts if self._held.pop(receipt, None))
+            work.tell_expired(receipt for receipt in error.receipts if self._held.pop((work.topic, receipt), None))
         except PubsubError as error:
             _LOG.info("could not extend the visibility timeout of the records in progress; retrying later: %s", error)

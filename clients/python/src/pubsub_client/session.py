@@ -22,7 +22,7 @@ from .transport import Request, Transport
 _LOG = logging.getLogger("pubsub_client")
 #: For how many seconds a member tries to leave its group, and waits for one broker: its session ends by itself.
 _LEAVE_DEADLINE = 4.0
-_LEAVE_PATIENCE = 2.0
+LEAVE_PATIENCE = 2.0
 
 
 @dataclass
@@ -145,7 +145,7 @@ def leave(
 def _unsubscribe(transport: Transport, member: Optional[Mapping[str, Any]]) -> Steps[None]:
     if member is None:
         return
-    request = Request("POST", "/unsubscribe", body=member, patience=_LEAVE_PATIENCE, deadline=_LEAVE_DEADLINE)
+    request = Request("POST", "/unsubscribe", body=member, patience=LEAVE_PATIENCE, deadline=_LEAVE_DEADLINE)
     try:
         yield from transport.send(request)
     except (Unavailable, OutcomeUnknown) as error:

@@ -11,12 +11,12 @@ from typing import Any, AsyncIterator, Collection, Coroutine, Iterator, Mapping,
 
 import httpx
 
-from . import checks
-from .errors import UNNAMED, MemberFenced, PubsubError, Refused, TakenOver
+from .errors import UNNAMED, MemberFenced, PubsubError, Refused, TakenOver, TopicNotFound
 from .events import EventParser, Message
 from .member import ErrorWatch, Member, log_start
 from .options import StreamSettings, start_for_brokers
 from .records import Record, place_of
+from .selection import FILTERS, SELECTORS, Texts, is_selector, topic_text
 from .session import leave
 from .steps import NETWORK_ERRORS, Answer, Outcome, Pause, Steps, Try, lost, run, run_async
 from .stopping import Block
@@ -31,6 +31,11 @@ _SILENCE_MAX = 20.0
 _REOPEN = 0.1
 #: While received records are waiting, finished ones are committed this often, in seconds.
 _COMMIT_EVERY = 1.0
+#: Twice as many topics as a selector can match. Beyond that, those that no event has named for longest are forgotten.
+_TOPICS_MAX = 2000
+
+#: A topic's name and a partition.
+_Partition = tuple[str, int]
 
 
 @dataclass(frozen=True)
@@ -47,14 +52,14 @@ class StreamEvent:
 class StreamCore:
     """What a stream knows, for threads and for asyncio."""
 
-    def __init__(self, transport: Transport, topic: str, settings: StreamSettings) -> None:
-        checks.text("topic", topic)
+    def __init__(self, transport: Transport, topic: Texts, settings: StreamSettings) -> None:
         self.transport = transport
-        self.topic = topic
+        self.topic = topic_text(topic)
+        self._is_selector = is_selector(self.topic)
         self.settings = settings
         self.last_event_id = settings.last_event_id
-        #: The epoch that the last event told; None before the first one.
-        self.member_epoch: Optional[int] = None
+        #: The member epoch in the last event about each topic.
+        self._epochs: dict[str, int] = {}
         self.block = Block()
         self.errors = ErrorWatch()
         self._member = Member(settings.group, settings.consumer)
@@ -66,13 +71,13 @@ class StreamCore:
         #: Whether the caller is to be told where its group goes on instead of at the start.
         self._start_untold = settings.group is not None and self._start is not None and not settings.last_event_id
         #: The last record that was handed out and is not committed, by partition.
-        self._handed: dict[int, int] = {}
+        self._handed: dict[_Partition, int] = {}
         #: The same for records that the caller has finished, with automatic commits.
-        self._finished: dict[int, int] = {}
+        self._finished: dict[_Partition, int] = {}
         self._auto_commit = settings.commit == "auto" and self._member.name is not None
         self._committed_at = time.monotonic()
         #: Partitions that a commit was refused of: what is not committed there is read again.
-        self._fenced: set[int] = set()
+        self._fenced: set[_Partition] = set()
 
     def open(self) -> Steps[None]:
         """Open the stream at whichever broker serves it."""
@@ -82,10 +87,10 @@ class StreamCore:
             try:
                 reply = yield from self._opened()
             except MemberFenced as error:
-                if self.member_epoch is None or isinstance(error, TakenOver):
+                if not self._epochs or isinstance(error, TakenOver):
                     raise
                 # A membership that ended is begun anew.
-                self.member_epoch = None
+                self._epochs.clear()
                 reply = yield from self._opened()
         self.broker = reply.broker
         self.parser = EventParser()
@@ -99,13 +104,18 @@ class StreamCore:
             "from": self._start,
             # The broker's `auto` would commit what it has sent, although the caller may never get to it.
             "commit": "manual" if self._member.name is not None else None,
-            **self._member.fields(self.member_epoch),
+            **self.settings.filter,
+            # A selector has no epoch of its own.
+            **self._member.fields(self._epochs.get(self.topic)),
         }
         headers = {"accept": _MEDIA_TYPE, "cache-control": "no-store"}
         if self.last_event_id is not None:
             headers["last-event-id"] = self.last_event_id
-        path = f"/topics/{segment(self.topic)}/stream"
-        request = Request("GET", path, query, headers=headers, patience=_SILENCE_MAX)
+
+        path, feature = f"/topics/{segment(self.topic)}/stream", FILTERS if self.settings.filter else None
+        if self._is_selector:
+            path, feature, query["topics"] = "/stream", SELECTORS, self.topic
+        request = Request("GET", path, query, headers=headers, patience=_SILENCE_MAX, feature=feature)
         return (yield from self.transport.send(request))
 
     def ended(self) -> None:
@@ -116,7 +126,7 @@ class StreamCore:
         """Take a message in; raise the error that ends the stream for good."""
         self.block.check()
         if message.id is not None:
-            self.last_event_id = _without(message.id, self._fenced)
+            self.last_event_id = self._id_without(message.id, self._fenced)
         if message.retry is not None:
             self._wait = message.retry / 1000
         if not message.data:
@@ -134,33 +144,54 @@ class StreamCore:
                 with self._member.acting():
                     raise Refused.of(self.broker, data)
             return None
+
+        topic = data.get("topic", self.topic) if self._is_selector else self.topic
         if isinstance(data.get("member_epoch"), int):
-            self.member_epoch = data["member_epoch"]
+            self._note_epoch(topic, data["member_epoch"])
+        elif self._is_selector and topic not in self._epochs:
+            # Outside a group, a record can be the first event about its topic.
+            self._note_epoch(topic, 0)
         if kind == "rebalance":
-            self._rebalanced(data)
+            self._rebalanced(topic, data)
         if kind != "record":
             return StreamEvent(kind, data, message.id)
-        record = Record.of(self.topic, data)
-        self._handed[record.partition] = record.offset
+
+        record = Record.of(topic, data)
+        if self._member.name is not None:
+            self._handed[topic, record.partition] = record.offset
         self.errors.reset()
-        received(self.transport, self.topic, self.settings.group, [record])
+        received(self.transport, self.settings.group, [record])
         return StreamEvent(kind, data, message.id, record)
 
-    def _rebalanced(self, data: Mapping[str, Any]) -> None:
+    def _note_epoch(self, topic: str, epoch: int) -> None:
+        # Removed first, so that the most recent topic comes last.
+        self._epochs.pop(topic, None)
+        self._epochs[topic] = epoch
+        if len(self._epochs) > _TOPICS_MAX:
+            del self._epochs[next(iter(self._epochs))]
+
+    def _id_without(self, event_id: Optional[str], partitions: Collection[_Partition]) -> Optional[str]:
+        """Return an event id that resumes these partitions at their committed offsets."""
+        if not self._is_selector:
+            return _without(event_id, [partition for _, partition in partitions])
+        # The id is opaque, so all partitions resume there. Brokers send an empty id once the position has outgrown it.
+        return event_id if event_id and not partitions else None
+
+    def _rebalanced(self, topic: str, data: Mapping[str, Any]) -> None:
         """Forget what was handed out of partitions that went elsewhere: others go on there, and committing it would take them
         back. One that is back, or that another connection had, is still this reader's if it is sent the next record."""
-        gained = data.get("gained") or []
+        gained = {(topic, partition) for partition in data.get("gained") or []}
         parts = data.get("partitions") or []
-        held = {int(part["partition"]): int(part["next_offset"]) for part in parts}
+        held = {(topic, int(part["partition"])): int(part["next_offset"]) for part in parts}
         if parts and self._start_untold:
             self._start_untold = False
             log_start(self.settings.group, self.settings.start, parts)
         self._handed = {
-            partition: offset
-            for partition, offset in self._handed.items()
-            if partition in held and (partition not in gained or held[partition] == offset + 1)
+            at: offset
+            for at, offset in self._handed.items()
+            if at[0] != topic or (at in held and (at not in gained or held[at] == offset + 1))
         }
-        self._finished = {partition: offset for partition, offset in self._finished.items() if partition in self._handed}
+        self._finished = {at: offset for at, offset in self._finished.items() if at in self._handed}
         self._fenced.difference_update(gained)
 
     def finish(self) -> None:
@@ -174,46 +205,55 @@ class StreamCore:
 
     def commit_finished(self) -> Steps[None]:
         """Commit automatically. If the membership has ended, the next rebalance shows what can still be committed."""
-        for partition, offset in list(self._finished.items()):
+        for at, offset in list(self._finished.items()):
             try:
                 with self._member.acting():
-                    yield from self._commit_to(partition, offset)
+                    yield from self._commit_to(at, offset)
             except Refused as error:
                 if isinstance(error, TakenOver) or error.code not in ("MEMBER_FENCED", "OFFSET_OUT_OF_RANGE"):
                     raise
-                _LOG.info("could not commit partition %s up to offset %s: %s", partition, offset, error)
+                _LOG.info("could not commit partition %s of %s up to offset %s: %s", at[1], at[0], offset, error)
         self._committed_at = time.monotonic()
 
     def commit(self, record: Optional[Record]) -> Steps[None]:
         """Commit up to a record, or everything that was handed out."""
         if self._member.name is None:
             raise ValueError(UNNAMED)
-        due = dict(self._handed) if record is None else dict([place_of(record, self.topic)])
+        due = dict(self._handed)
+        if record is not None:
+            partition, offset = place_of(record, self.topic, self._epochs)
+            due = {(record.topic, partition): offset}
         with self._member.acting():
             yield from self._commit_each(due)
 
-    def _commit_each(self, due: Mapping[int, int]) -> Steps[None]:
+    def _commit_each(self, due: Mapping[_Partition, int]) -> Steps[None]:
         first: Optional[MemberFenced] = None
-        for partition, offset in due.items():
+        for at, offset in due.items():
             try:
-                yield from self._commit_to(partition, offset)
+                yield from self._commit_to(at, offset)
             except TakenOver:
                 raise
             except MemberFenced as error:
                 first = first or error
-                self._handed.pop(partition, None)
-                self._finished.pop(partition, None)
-                self._fenced.add(partition)
-                self.last_event_id = _without(self.last_event_id, self._fenced)
+                self._handed.pop(at, None)
+                self._finished.pop(at, None)
+                self._fenced.add(at)
+                self.last_event_id = self._id_without(self.last_event_id, self._fenced)
         if first is not None:
             raise first
 
-    def _commit_to(self, partition: int, offset: int) -> Steps[None]:
-        body = {"topic": self.topic, "partition": partition, "offset": offset}
-        yield from self.transport.as_member("/commit", {**body, **self._member.fields(self.member_epoch)})
+    def _commit_to(self, at: _Partition, offset: int) -> Steps[None]:
+        topic, partition = at
+        body = {"topic": topic, "partition": partition, "offset": offset}
+        try:
+            yield from self.transport.as_member("/commit", {**body, **self._member.fields(self._epochs.get(topic))})
+        except TopicNotFound:
+            # A selector outlives its topics, whose offsets are deleted with them.
+            if not self._is_selector:
+                raise
         for uncommitted in (self._handed, self._finished):
-            if uncommitted.get(partition, offset + 1) <= offset:
-                del uncommitted[partition]
+            if uncommitted.get(at, offset + 1) <= offset:
+                del uncommitted[at]
 
     def close(self, failed: bool) -> Steps[None]:
         """Leave the group. After a failure the last record is unfinished, and no error hides the caller's."""
@@ -222,8 +262,8 @@ class StreamCore:
             return
         if self._auto_commit:
             # A stream that continues, here or from `last_event_id`, reads it again.
-            unfinished = [partition for partition, offset in self._handed.items() if self._finished.get(partition) != offset]
-            self.last_event_id = _without(self.last_event_id, unfinished)
+            unfinished = [at for at, offset in self._handed.items() if self._finished.get(at) != offset]
+            self.last_event_id = self._id_without(self.last_event_id, unfinished)
             self._handed = dict(self._finished)
         try:
             yield from self.leave(finished=False)
@@ -239,7 +279,10 @@ class StreamCore:
         yield from leave(self.transport, last_commit, self._leaving)
 
     def _leaving(self) -> Optional[Mapping[str, Any]]:
-        return None if self.settings.group is None else {"topic": self.topic, **self._member.leaving(self.member_epoch)}
+        if self.settings.group is None:
+            return None
+        member = self._member.leaving(max(self._epochs.values(), default=None))
+        return {"topics" if self._is_selector else "topic": self.topic, **member}
 
 
 def _without(event_id: Optional[str], partitions: Collection[int]) -> Optional[str]:
@@ -263,7 +306,7 @@ class Stream:
     """A stream of records that survives its broker. Iterate over it; `close` it, or use it in a `with` block."""
 
     def __init__(
-        self, transport: Transport, http: httpx.Client, topic: str, settings: StreamSettings
+        self, transport: Transport, http: httpx.Client, topic: Texts, settings: StreamSettings
     ) -> None:
         self._core = StreamCore(transport, topic, settings)
         self._http = http
@@ -367,7 +410,7 @@ class AsyncStream:
     """As `Stream`, for asyncio: `async with`, `async for`."""
 
     def __init__(
-        self, transport: Transport, http: httpx.AsyncClient, topic: str, settings: StreamSettings
+        self, transport: Transport, http: httpx.AsyncClient, topic: Texts, settings: StreamSettings
     ) -> None:
         self._core = StreamCore(transport, topic, settings)
         self._http = http

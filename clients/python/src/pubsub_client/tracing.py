@@ -26,15 +26,16 @@ def spans_of(transport: Transport, topic: str, group: str | None = None) -> Span
     return Spans.of(topic, group)
 
 
-def receiving(transport: Transport, topic: str, group: str | None, steps: Steps[list[R]]) -> Steps[list[R]]:
+def receiving(transport: Transport, group: str | None, steps: Steps[list[R]]) -> Steps[list[R]]:
     """Run an operation that returns records to the application, and trace it if it returns any."""
     started_ns = time.time_ns()
     records = yield from steps
-    received(transport, topic, group, records, started_ns)
+    received(transport, group, records, started_ns)
     return records
 
 
-def received(transport: Transport, topic: str, group: str | None, records: Sequence[Record], started_ns: int | None = None) -> None:
-    """Trace that records are returned to the application."""
-    if records and (spans := spans_of(transport, topic, group)):
-        spans.receive(records, started_ns)
+def received(transport: Transport, group: str | None, records: Sequence[Record], started_ns: int | None = None) -> None:
+    """Trace that records are returned to the application, with one span for each topic."""
+    for topic in dict.fromkeys(record.topic for record in records):
+        if spans := spans_of(transport, topic, group):
+            spans.receive([record for record in records if record.topic == topic], started_ns)

@@ -11,6 +11,7 @@ import json
 import logging
 import math
 import os
+import re
 import secrets
 import time
 from dataclasses import dataclass, field
@@ -45,6 +46,8 @@ _ANSWER_WAY = 1.0
 _TIMEOUT_MAX = 60.0
 #: Whoever would wait longer for one answer, in seconds, has given milliseconds.
 _WAIT_MAX = 900
+#: How a broker before 0.4.0 rejects a selector in place of a topic's name.
+_SELECTOR_AS_NAME = re.compile(r'there is no topic "[^"]*[*,]')
 
 
 @dataclass(frozen=True)
@@ -94,6 +97,8 @@ class Request:
     deadline: Optional[float] = None
     #: Whether the broker is told how long it may wait (`timeout_ms`): its answer must come before nobody waits for it.
     bounded: bool = False
+    #: A feature that the request needs and that brokers before 0.4.0 lack, for the error message.
+    feature: Optional[str] = None
 
 
 @dataclass(frozen=True)
@@ -175,6 +180,19 @@ def problem_of(answer: Answer) -> dict[str, Any]:
     return problem
 
 
+def _explained(broker: str, request: Request, problem: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Replace an old broker's rejection of an unknown route or parameter with an error that names the cause."""
+    detail = problem.get("detail")
+    faults = detail if isinstance(detail, list) else []
+    has_unknown_field = any(isinstance(fault, Mapping) and fault.get("type") == "extra_forbidden" for fault in faults)
+    is_old = has_unknown_field or problem.get("code") == "ROUTE_NOT_FOUND" or _SELECTOR_AS_NAME.search(detail_text(detail))
+    if request.feature is None or not is_old:
+        return problem
+
+    detail = f"{broker} does not support {request.feature}: upgrade all brokers to 0.4.0 or later"
+    return {**problem, "code": "UNSUPPORTED", "detail": detail}
+
+
 def _foreign_detail(answer: Answer) -> str:
     if 300 <= answer.status < 400:
         place = answer.headers.get("location", "elsewhere")
@@ -250,11 +268,11 @@ class Transport:
         reply = yield from self.send(request)
         return reply.json()
 
-    def as_member(self, path: str, body: Mapping[str, Any]) -> Steps[Any]:
+    def as_member(self, path: str, body: Mapping[str, Any], feature: Optional[str] = None) -> Steps[Any]:
         """Send what a member of a group asks for. One that is none any more is told so even if an earlier try may have been
         carried out: it learns what became of that when it joins again."""
         try:
-            return (yield from self.json(Request("POST", path, body=body)))
+            return (yield from self.json(Request("POST", path, body=body, feature=feature)))
         except OutcomeUnknown as error:
             if isinstance(error.__cause__, (MemberFenced, GroupBusy)):
                 raise error.__cause__ from None
@@ -278,7 +296,7 @@ class Transport:
             # An address that was skipped must not hide the error of one that was asked.
             last = result if last is None or last.skipped or not result.skipped else last
             if result.verdict == "no":
-                refused = Refused.of(broker, result.problem or {})
+                refused = Refused.of(broker, _explained(broker, request, result.problem or {}))
                 if unknown_tries == 0 or request.method == "GET":
                     raise refused
                 raise OutcomeUnknown(result.what, request_id, result.problem) from refused
@@ -422,8 +440,9 @@ class Transport:
 
 
 def query_of(query: Mapping[str, object]) -> Tuple[Tuple[str, str], ...]:
-    """Return parameters as they are sent; those that are None are left out."""
-    return tuple((name, _text(value)) for name, value in query.items() if value is not None)
+    """Return parameters as they are sent: a list repeats its parameter, and None omits it."""
+    lists = {name: value if isinstance(value, list) else [value] for name, value in query.items() if value is not None}
+    return tuple((name, _text(value)) for name, values in lists.items() for value in values)
 
 
 def _text(value: object) -> str:

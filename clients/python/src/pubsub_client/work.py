@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import logging
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Iterable, Mapping, Optional, Union
 
 from . import checks, cooldown
-from .errors import OutcomeUnknown, Refused
+from .errors import OutcomeUnknown, ReceiptExpired, Refused
 from .options import WAIT_MAX
 from .records import TakenRecord
+from .selection import SELECTORS, Texts, is_selector, topic_text
 from .steps import Steps
 from .transport import Reply, Request, Transport
 
@@ -113,7 +114,7 @@ class Verdict:
             checks.seconds("snooze_delay", self.snooze_delay, _DELAY_MAX)
 
     @staticmethod
-    def of(receipt: str, error: Optional[BaseException]) -> "Verdict":
+    def of(receipt: Union[TakenRecord, str], error: Optional[BaseException]) -> "Verdict":
         """Return what became of a record whose handler raised this."""
         if error is None:
             return Verdict({"done": [receipt]})
@@ -130,6 +131,16 @@ class Verdict:
     def as_retry(self) -> "Verdict":
         """Return what replaces a snooze that the cluster does not support."""
         return Verdict({"retry": self.records["snooze"]}, "the handler snoozed the record", self.snooze_delay)
+
+    def by_topic(self) -> dict[str, "Verdict"]:
+        """Split it by the topics of its records."""
+        split: dict[str, dict[str, list[str]]] = {}
+        for name, records in self.records.items():
+            for record in _listed(name, records):
+                if not isinstance(record, TakenRecord):
+                    raise TypeError(f"{name} contains {record!r}, which names no topic: with a selector, pass the records")
+                split.setdefault(record.topic, {}).setdefault(name, []).append(record.receipt)
+        return {topic: replace(self, records=records) for topic, records in split.items()}
 
     def wire(self) -> dict[str, Any]:
         """Return it as a broker takes it."""
@@ -150,21 +161,27 @@ class Verdict:
 
 
 class Work:
-    """The steps of working on one topic for a group."""
+    """The steps of working on a topic or a selector for a group."""
 
-    def __init__(self, transport: Transport, topic: str, group: str, consumer: Optional[str] = None) -> None:
-        checks.text("topic", topic)
+    def __init__(self, transport: Transport, topic: Texts, group: str, consumer: Optional[str] = None, priority: bool = False) -> None:
+        self.topic = topic_text(topic)
         checks.name("group", group)
+        checks.flag("priority", priority)
         self.transport = transport
-        self.topic = topic
         self.group = group
         self._consumer = consumer
+        self._priority = priority
+        self._is_selector = is_selector(self.topic)
         #: How long a worker may be silent about the records that were taken last, in seconds.
         self.ack_wait = 0.0
 
     def fork(self) -> "Work":
         """Return the same with a transport that picks brokers on its own."""
-        return Work(self.transport.fork(), self.topic, self.group, self._consumer)
+        return Work(self.transport.fork(), self.topic, self.group, self._consumer, self._priority)
+
+    def of_topic(self, topic: str) -> "Work":
+        """Return the steps for one of a selector's topics. Receipts are valid only in their own topic."""
+        return Work(self.transport, topic, self.group)
 
     def take(
         self, max_records: int, wait: float, said: Optional[Verdict] = None, deadline: Optional[float] = None
@@ -175,6 +192,13 @@ class Work:
         query: dict[str, Any] = {"max_records": max_records, "timeout_ms": round(wait * 1000)}
         if self._consumer is not None:
             query["consumer_id"] = self._consumer
+        if self._is_selector:
+            query["priority"] = bool(self._priority)
+            # A request for several topics cannot carry results.
+            if said:
+                yield from self.report(said, deadline)
+                said = None
+
         # Before the wait, during which the broker may fail.
         yield from self.transport.learn()
         asked = time.monotonic()
@@ -182,21 +206,48 @@ class Work:
         answer = reply.json()
         self.ack_wait = answer["ack_wait_ms"] / 1000
         self.tell_expired(answer.get("refused") or [])
+        self._log_warnings(answer)
         if answer.get("blocked"):
             self._log_blocked(answer["blocked"])
         if not answer["records"] and time.monotonic() - asked < wait / 2:
             # A broker that is stopping lets go of its workers.
             yield from self.transport.pass_over(reply.broker)
-        return [TakenRecord.of(self.topic, wire) for wire in answer["records"]]
+        return [TakenRecord.of(answer["topic"] if self._is_selector else self.topic, wire) for wire in answer["records"]]
 
     def ack(self, said: Verdict, patience: Optional[float] = None) -> Steps[None]:
-        """Say what became of records."""
-        body = said.wire()
-        if not any(body.get(name) for name in said.records):
-            return
+        """Report results. ReceiptExpired is raised only after all topics have got theirs."""
+        expired: list[ReceiptExpired] = []
+        for work, part in self._split(said):
+            try:
+                yield from work._ack(part, patience, deadline=patience)
+            except ReceiptExpired as error:
+                expired.append(error)
 
-        reply = yield from self._ask("/ack", body, patience, deadline=patience)
-        for warning in reply.json().get("warnings") or ():
+        if expired:
+            expired[0].problem["refused"] = [receipt for each in expired for receipt in each.receipts]
+            raise expired[0]
+
+    def report(self, said: Verdict, deadline: Optional[float] = None) -> Steps[None]:
+        """As `ack`, but only log expired receipts."""
+        for work, part in self._split(said):
+            try:
+                yield from work._ack(part, None, deadline)
+            except ReceiptExpired as error:
+                work.tell_expired(error.receipts)
+
+    def _split(self, said: Verdict) -> list[tuple["Work", Verdict]]:
+        if not self._is_selector:
+            return [(self, said)]
+        return [(self.of_topic(topic), part) for topic, part in said.by_topic().items()]
+
+    def _ack(self, said: Verdict, patience: Optional[float], deadline: Optional[float]) -> Steps[None]:
+        body = said.wire()
+        if any(body.get(name) for name in said.records):
+            reply = yield from self._ask("/ack", body, patience, deadline)
+            self._log_warnings(reply.json())
+
+    def _log_warnings(self, response: Mapping[str, Any]) -> None:
+        for warning in response.get("warnings") or ():
             self.log_repeated(warning, warning)
 
     def log_repeated(self, subject: str, message: str, level: int = logging.WARNING) -> None:
@@ -226,9 +277,11 @@ class Work:
     def _ask(
         self, path: str, body: Mapping[str, Any], patience: Optional[float] = None, deadline: Optional[float] = None
     ) -> Steps[Reply]:
-        whole = {"topic": self.topic, "group_id": self.group, **body}
+        field, feature = ("topics", SELECTORS) if self._is_selector else ("topic", None)
+        whole = {field: self.topic, "group_id": self.group, **body}
+        request = Request("POST", path, body=whole, patience=patience, deadline=deadline, feature=feature)
         try:
-            return (yield from self.transport.send(Request("POST", path, body=whole, patience=patience, deadline=deadline)))
+            return (yield from self.transport.send(request))
         except OutcomeUnknown as error:
             # Saying something again changes nothing, so that the last answer tells everything.
             if isinstance(error.__cause__, Refused):
@@ -238,13 +291,17 @@ class Work:
 
 def released(back: Receipts, release: Receipts) -> Receipts:
     """Join the records that were passed under either name."""
-    return [*_receipts_of("back", back), *_receipts_of("release", release)]
+    return [*_listed("back", back), *_listed("release", release)]
+
+
+def _listed(name: str, records: Receipts) -> Receipts:
+    if isinstance(records, (str, TakenRecord)) or not isinstance(records, Iterable):
+        raise TypeError(f"{name} is {records!r}: expected a list of records")
+    return records
 
 
 def _receipts_of(name: str, records: Receipts) -> list[str]:
-    if isinstance(records, (str, TakenRecord)) or not isinstance(records, Iterable):
-        raise TypeError(f"{name} is {records!r}: expected a list of records")
-    found = [record.receipt if isinstance(record, TakenRecord) else record for record in records]
+    found = [record.receipt if isinstance(record, TakenRecord) else record for record in _listed(name, records)]
     for receipt in found:
         checks.text(f"the receipt of a record in {name}", receipt)
     return found

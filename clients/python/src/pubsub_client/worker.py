@@ -1,6 +1,6 @@
 """A worker of a group: takes single records, passes them to a handler, and reports the results.
 
-Each of its lanes has one record at a time. The result travels with the request for the next record.
+Each of its lanes has one record at a time. The result travels with the request for the next record, unless the worker has a selector.
 """
 
 from __future__ import annotations
@@ -17,13 +17,14 @@ from weakref import WeakSet
 import httpx
 
 from . import handlers
-from .errors import OutcomeUnknown, PubsubError, ReceiptExpired, Refused, Unavailable
+from .errors import OutcomeUnknown, PubsubError, Refused, Unavailable
 from .handlers import Call, Raised
 from .lanes import Lane, TaskLane, ThreadLane
 from .member import own_name
 from .options import WorkSettings
 from .records import Stopping, TakenRecord, with_stopping
 from .renewals import Renewals
+from .selection import Texts
 from .steps import Outcome, Pause, Steps, run, run_async
 from .stopping import GRACE_PERIOD, Block
 from .tracing import spans_of
@@ -66,7 +67,7 @@ class WorkerCore:
     """The steps of a worker, for threads and for asyncio."""
 
     def __init__(
-        self, transport: Transport, topic: str, group: str, handler: Callable[[TakenRecord], object], settings: WorkSettings
+        self, transport: Transport, topic: Texts, group: str, handler: Callable[[TakenRecord], object], settings: WorkSettings
     ) -> None:
         handlers.check(handler)
         self.settings = settings
@@ -78,7 +79,7 @@ class WorkerCore:
         self.lanes: set[Lane] = set()
         #: The lanes that were replaced because their handler did not end.
         self._hung: list[Lane] = []
-        self._work = Work(transport, topic, group, own_name())
+        self._work = Work(transport, topic, group, own_name(), settings.priority)
         self._handler = handler
         self._timeout_reason = f"the handler exceeded the work timeout of {settings.work_max:g} s"
         self.renewals = Renewals(self._work)
@@ -123,7 +124,7 @@ class WorkerCore:
             yield Pause(_CHECK_EVERY)
             self._enforce_timeouts(new_lane)
 
-    def _start(self, lane: Lane, inherited: Optional[str] = None) -> None:
+    def _start(self, lane: Lane, inherited: Optional[TakenRecord] = None) -> None:
         self.lanes.add(lane)
         lane.start(self._lane(lane, inherited), self.fail)
 
@@ -169,7 +170,7 @@ class WorkerCore:
         self._hung.append(lane)
         if len(self._hung) > self.settings.workers + _HUNG_THREADS_MAX:
             self.fail(PubsubError(f"{len(self._hung)} handlers still run after their work timeout: restart the process to end them"))
-        self._start(successor, inherited=job.record.receipt)
+        self._start(successor, inherited=job.record)
 
     def _grace_period(self) -> float:
         if self.settings.grace_period is not None:
@@ -186,7 +187,7 @@ class WorkerCore:
         if jobs:
             _LOG.warning("releasing %s unfinished record(s) of %s: the worker is stopping", len(jobs), self._work.topic)
         for job in jobs:
-            yield from self.renewals.end(job.record.receipt, failed=True)
+            yield from self.renewals.end(job.record, failed=True)
         released = [job.record for job in jobs if not job.has_timed_out]
         timed_out = [job.record for job in jobs if job.has_timed_out]
         result = Verdict({"back": released, "retry": timed_out}, self._timeout_reason) if timed_out else Verdict({"back": released})
@@ -197,10 +198,10 @@ class WorkerCore:
         while self._has_running_lanes() and time.monotonic() < end:
             yield Pause(_CHECK_EVERY)
 
-    def _lane(self, lane: Lane, inherited: Optional[str]) -> Steps[None]:
+    def _lane(self, lane: Lane, inherited: Optional[TakenRecord]) -> Steps[None]:
         """Take and process records, one at a time, until the worker is to stop or abandons this lane.
 
-        `inherited` is the receipt of the record whose handler hangs in the lane that this one replaces.
+        `inherited` is the record whose handler hangs in the lane that this one replaces.
         """
         work = self._work.fork()
         result: Optional[Verdict] = None
@@ -217,10 +218,7 @@ class WorkerCore:
                 except _Abandoned:
                     return
         if result:
-            try:
-                yield from _report(work, result, work.ack)
-            except ReceiptExpired as error:
-                work.tell_expired(error.receipts)
+            yield from _report(work, result, work.report)
 
     def _take(self, work: Work, result: Optional[Verdict]) -> Steps[Optional[list[TakenRecord]]]:
         """Report a result and take the next record. Return None during an outage: the result must be sent again."""
@@ -243,7 +241,6 @@ class WorkerCore:
 
     def _handle(self, lane: Lane, record: TakenRecord, ack_wait: float) -> Steps[Optional[Verdict]]:
         """Process a record, and return the result to report."""
-        receipt = record.receipt
         notify_at = time.monotonic() + self.settings.work_max
         stopping = lane.new_event()
         with self._lock:
@@ -252,19 +249,19 @@ class WorkerCore:
         # Before the check, so that `drain` and `abandon` cannot miss a handler that is about to start.
         self._running[lane] = job
         if self.is_stopping:
-            return Verdict({"back": [receipt]}) if self._remove(lane, job) else None
-        self.renewals.begin(receipt, ack_wait)
+            return Verdict({"back": [record]}) if self._remove(lane, job) else None
+        self.renewals.begin(record, ack_wait)
         call = self._call(job)
-        spans = spans_of(self._work.transport, self._work.topic, self._work.group)
+        spans = spans_of(self._work.transport, record.topic, self._work.group)
         outcome = yield from (spans.process(record, call) if spans else call)
         if not self._remove(lane, job):
             raise _Abandoned
         error = outcome.error if isinstance(outcome, Raised) else None
         if error is not None:
             _log_failure(record, error)
-        if not (yield from self.renewals.end(receipt, failed=error is not None)):
+        if not (yield from self.renewals.end(record, failed=error is not None)):
             return None
-        return Verdict.of(receipt, error)
+        return Verdict.of(record, error)
 
     def _call(self, job: _Job) -> Steps[Outcome]:
         """Call the handler. A release or snooze after the work timeout becomes a failure."""

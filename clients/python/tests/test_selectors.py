@@ -1,0 +1,202 @@
+"""Selectors, filters and tokens for end users, against real brokers."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import threading
+import uuid
+
+import httpx
+import pytest
+from pubsub_client import AsyncClient, Client, NewRecord, Refused, TakenOver
+from stub import SETTINGS
+
+
+@pytest.fixture
+def name():
+    """A unique group name, and the prefix of the test's topics."""
+    return f"s-{uuid.uuid4().hex}"
+
+
+def create(client, topic, *values):
+    client.admin.create_topic(topic, partitions=1, rf=3)
+    if values:
+        client.producer(topic).publish_many(values)
+
+
+def read(reader, count):
+    """Return the next records, each as the suffix of its topic and its value."""
+    return sorted((record.topic.split(".")[1], record.value) for record in itertools.islice(reader, count))
+
+
+def test_a_group_reads_later_topics_from_their_start_and_commits_only_finished_records(client, name):
+    create(client, f"{name}.a", "old")
+    with pytest.raises(KeyError), client.consumer(f"{name}.*", group=name, start="latest", wait=0) as consumer:
+        assert consumer.poll() == []
+        assert consumer.assignment == {f"{name}.a": [0]}
+        create(client, f"{name}.b", "finished", "failed")
+        assert read(consumer, 2) == [("b", "failed"), ("b", "finished")]
+        raise KeyError
+    assert not client.admin.group(name)["members"]
+
+    async def resume():
+        async with AsyncClient(client.brokers) as other, other.consumer([f"{name}.a", f"{name}.b"], group=name) as successor:
+            return [record.value for record in await successor.poll()]
+
+    assert asyncio.run(resume()) == ["failed"]
+
+
+def test_a_consumer_stops_once_another_has_taken_over_its_name(client, name):
+    create(client, f"{name}.a", 1)
+    options = {"group": name, "consumer": "same", "auto_commit": False}
+    with client.consumer(f"{name}.*", **options) as first, client.consumer(f"{name}.*", **options) as second:
+        assert read(first, 1) == read(second, 1) == [("a", 1)]
+        with pytest.raises(TakenOver):
+            first.commit()
+        second.commit()
+    assert client.admin.lag(name, f"{name}.a")["lag"] == 0
+
+
+def test_a_consumer_and_a_stream_continue_at_another_broker(cluster, client, name):
+    create(client, f"{name}.a", 1)
+    create(client, f"{name}.b", 2)
+    with Client(cluster.url(1)) as one, one.consumer(f"{name}.*") as consumer, one.stream(f"{name}.*") as stream:
+        assert read(consumer, 2) == read(stream, 2) == [("a", 1), ("b", 2)]
+        cluster.kill(1)
+        client.producer(f"{name}.a").publish(3)
+        assert read(consumer, 1) == read(stream, 1) == [("a", 3)]
+
+
+def test_a_stream_commits_in_each_topic(client, name):
+    create(client, f"{name}.a", 1, 2)
+    create(client, f"{name}.b", 3)
+    with client.stream(f"{name}.*", group=name) as stream:
+        assert read(stream, 3) == [("a", 1), ("a", 2), ("b", 3)]
+
+    assert [client.admin.lag(name, f"{name}.{suffix}")["lag"] for suffix in "ab"] == [0, 0]
+    assert not client.admin.group(name)["members"]
+
+
+@pytest.mark.parametrize("suffix", ["a", "*"])
+def test_a_filter_needs_one_of_the_keys_and_all_conditions(client, name, suffix):
+    rows = [("ann", "mail"), ("bob", "mail"), ("ann", "call"), ("eu/1", "mail"), ("cy", "mail")]
+    create(client, f"{name}.a", *(NewRecord(number, key, {"kind": kind}) for number, (key, kind) in enumerate(rows)))
+    options = {"key": ["ann", "cy"], "key_prefix": "eu/", "filter": "header:kind=mail"}
+
+    with client.consumer(f"{name}.{suffix}", **options) as consumer, client.stream(f"{name}.{suffix}", **options) as stream:
+        assert read(consumer, 3) == read(stream, 3) == [("a", 0), ("a", 3), ("a", 4)]
+
+
+def test_a_worker_with_priority_empties_the_first_topic_first(client, name):
+    create(client, f"{name}.bulk", "bulk 1", "bulk 2")
+    create(client, f"{name}.urgent", "urgent 1", "urgent 2")
+    selector, stop, handled = [f"{name}.urgent", f"{name}.b*"], threading.Event(), []
+
+    def handle(record):
+        handled.append(record.value)
+        if len(handled) == 4:
+            stop.set()
+
+    client.work(selector, name, handle, priority=True, stop=stop)
+
+    assert handled == ["urgent 1", "urgent 2", "bulk 1", "bulk 2"]
+    assert [client.admin.lag(name, f"{name}.{suffix}")["lag"] for suffix in ("bulk", "urgent")] == [0, 0]
+
+
+def test_results_reach_their_own_topic_and_settings_reach_later_topics(client, name):
+    client.admin.alter_group(name, f"{name}.*", max_attempts=7)
+    create(client, f"{name}.a", 1)
+    create(client, f"{name}.b", 2)
+    taken = {record.topic: record for _ in range(2) for record in client.take(f"{name}.*", name)}
+    assert client.admin.alter_group(name, f"{name}.b")["max_attempts"] == 7
+
+    client.admin.cancel_jobs(name, f"{name}.a", [taken[f"{name}.a"]])
+    assert [job.cancelled for topic in sorted(taken) for job in client.admin.jobs(name, topic)] == [True, False]
+
+    client.ack(f"{name}.*", name, done=taken.values())
+    assert [job for topic in taken for job in client.admin.jobs(name, topic)] == []
+
+
+def test_an_end_user_streams_only_the_keys_of_the_token(client, name):
+    create(client, f"{name}.a", NewRecord(1, "bob"), NewRecord(2, "ann"))
+    issued = client.end_user_token(f"{name}.a", "ann", key="ann", ttl=60)
+    assert issued.ttl_ms == 60_000 and issued.token not in repr(issued)
+
+    with Client(client.brokers, token=issued.token) as user, user.stream(f"{name}.a") as stream:
+        assert read(stream, 1) == [("a", 2)]
+
+
+def mocked(respond):
+    client = Client("a:1", settings=SETTINGS)
+    client._http = httpx.Client(transport=httpx.MockTransport(respond))
+    return client
+
+
+@pytest.mark.parametrize("topic", ["t", "t*"])
+def test_a_poll_continues_a_scan_where_it_stopped(topic):
+    starts = []
+
+    def respond(request):
+        if request.url.path != "/poll":
+            return httpx.Response(200, json={"committed": -1})
+        starts.append(request.url.params.get("from_offset") or request.url.params.get("position"))
+        scanned = 100 * len(starts)
+        partitions = [{"partition": 0, "next_offset": scanned, "committed": -1, "lag": 300 - scanned}]
+        topics = [{"topic": "t", "topic_id": "id", "member_epoch": 0, "partitions": partitions}]
+        selected = {"topics": topics, "position": f"0:{scanned}", "member_epoch": 0, "session_timeout_ms": 10_000}
+        return httpx.Response(200, json={"records": [], "partitions": partitions, **selected})
+
+    assert mocked(respond).consumer(topic, key="k", wait=0).poll() == []
+    assert starts[1:] == ["0:100", "0:200"]
+
+
+def test_a_session_is_renewed_while_the_caller_works():
+    renewed = threading.Event()
+
+    def respond(request):
+        if request.url.path == "/subscribe" and b"member_epoch" in request.content:
+            renewed.set()
+        records = [{"topic": "t", "partition": 0, "offset": 0, "ts_ms": 0}]
+        topics = [{"topic": "t", "topic_id": "id", "member_epoch": 1, "partitions": []}]
+        return httpx.Response(200, json={"records": records, "topics": topics, "position": "1", "member_epoch": 1, "session_timeout_ms": 30})
+
+    with mocked(respond).consumer("t*", group="g") as consumer:
+        assert consumer.poll()
+        assert renewed.wait(30)
+
+
+UNKNOWN_FIELD = {"code": "VALIDATION_FAILED", "detail": [{"type": "extra_forbidden", "loc": ["query", "topics"], "msg": "unknown"}]}
+NO_ROUTE = {"code": "ROUTE_NOT_FOUND"}
+NO_TOPIC = {"code": "TOPIC_NOT_FOUND", "detail": 'Topic not found: there is no topic "t*"'}
+
+
+@pytest.mark.parametrize(
+    ("call", "problem"),
+    [
+        (lambda client: client.consumer("t*").poll(), UNKNOWN_FIELD),
+        (lambda client: next(iter(client.stream("t", key="k"))), UNKNOWN_FIELD),
+        (lambda client: next(iter(client.stream("t*"))), NO_ROUTE),
+        (lambda client: client.take("a,b", "g"), UNKNOWN_FIELD),
+        (lambda client: client.admin.alter_group("g", "t*", paused=True), NO_TOPIC),
+        (lambda client: client.end_user_token("t", "ann", key="ann"), NO_ROUTE),
+    ],
+)
+def test_the_error_of_an_old_broker_asks_for_an_upgrade(call, problem):
+    with pytest.raises(Refused, match="upgrade all brokers") as raised:
+        call(mocked(lambda _: httpx.Response(422 if problem is UNKNOWN_FIELD else 404, json=problem)))
+    assert raised.value.code == "UNSUPPORTED"
+
+
+@pytest.mark.parametrize(
+    ("call", "message"),
+    [
+        (lambda client: client.stream("t", key=[]), "key is an empty list"),
+        (lambda client: client.consumer("t", group="g", key="k"), "cannot be combined"),
+        (lambda client: client.consumer("t*", start=5), "offsets differ"),
+        (lambda client: client.ack("t*", "g", done=["0:0:1"]), "names no topic"),
+    ],
+)
+def test_a_mistake_is_rejected_before_any_request(call, message):
+    with pytest.raises((TypeError, ValueError), match=message):
+        call(mocked(lambda request: pytest.fail(f"sent {request}")))
