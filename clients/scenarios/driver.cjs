@@ -6,7 +6,7 @@ const { setTimeout: sleep } = require('node:timers/promises');
 const { Client, OutcomeUnknown } = require('pubsub-client');
 
 const [mode, brokers, topic, group] = process.argv.slice(2);
-const { DEADLINE_MS = 30_000, GRACE_MS } = process.env;
+const { DEADLINE_MS = 30_000, GRACE_MS, PRIORITY } = process.env;
 const DURATIONS_MS = { slow: 1_000, hang: 3_600_000 };
 const client = new Client(brokers);
 
@@ -27,9 +27,9 @@ async function consume() {
   const consumer = client.consumer(topic, { group });
   try {
     for (;;) {
-      for (const { value } of await consumer.poll()) {
+      for (const { topic: source, value } of await consumer.poll()) {
         if (value === 'fail') throw new Error('boom');
-        console.log(value);
+        console.log(topic.includes('*') ? `${source}\t${value}` : value);
       }
     }
   } finally {
@@ -45,6 +45,7 @@ async function handle({ value, attempt }) {
   console.log(`done ${value}`);
 }
 
-if (mode === 'work') client.work(topic, group, handle, GRACE_MS ? { gracePeriodMs: Number(GRACE_MS) } : {});
+const grace = GRACE_MS ? { gracePeriodMs: Number(GRACE_MS) } : {};
+if (mode === 'work') client.work(topic, group, handle, { ...grace, priority: Boolean(PRIORITY) });
 else if (mode === 'consume') consume();
 else publish();

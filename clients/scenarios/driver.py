@@ -19,6 +19,7 @@ from pubsub_client import (
 
 DEADLINE = float(os.environ.get("DEADLINE_MS", "30000")) / 1000
 GRACE: dict[str, Any] = {"grace_period": float(os.environ["GRACE_MS"]) / 1000} if "GRACE_MS" in os.environ else {}
+PRIORITY = "PRIORITY" in os.environ
 DURATIONS = {"slow": 1, "hang": 3600}
 
 
@@ -31,10 +32,10 @@ def report_error(error: PubsubError) -> None:
     report("unknown" if isinstance(error, OutcomeUnknown) else "failed")
 
 
-def process(record: Record) -> None:
+def process(record: Record, topic: str) -> None:
     if record.value == "fail":
         raise ValueError("boom")
-    report(record.value)
+    report(f"{record.topic}\t{record.value}" if "*" in topic else record.value)
 
 
 def start(record: TakenRecord) -> float:
@@ -54,13 +55,13 @@ def run(mode: str, brokers: str, topic: str, group: str = "") -> None:
 
     client = Client(brokers)
     if mode == "work":
-        client.work(topic, group, handle, **GRACE)
+        client.work(topic, group, handle, priority=PRIORITY, **GRACE)
     elif mode == "consume":
         with client.consumer(topic, group=group) as consumer:
             try:
                 while True:
                     for record in consumer.poll():
-                        process(record)
+                        process(record, topic)
             finally:
                 consumer.close()
     else:
@@ -80,13 +81,13 @@ async def run_async(mode: str, brokers: str, topic: str, group: str = "") -> Non
 
     client = AsyncClient(brokers)
     if mode == "work":
-        await client.work(topic, group, handle, **GRACE)
+        await client.work(topic, group, handle, priority=PRIORITY, **GRACE)
     elif mode == "consume":
         async with client.consumer(topic, group=group) as consumer:
             try:
                 while True:
                     for record in await consumer.poll():
-                        process(record)
+                        process(record, topic)
             finally:
                 await consumer.close()
     else:

@@ -4,9 +4,10 @@ Every client has a driver with the same modes, `MODE BROKERS TOPIC [GROUP]`; for
 
 - `publish`, `publish-once` (not idempotent): publishes each input line and prints `stored`, `unknown` or `failed`. `DEADLINE_MS` is
   the retry deadline.
-- `consume`: prints each value, and exits with an error at the value `fail`.
+- `consume`: prints each value, and exits with an error at the value `fail`. If `TOPIC` has a `*`, it prints `TOPIC<tab>VALUE`.
 - `work`: prints `start VALUE ATTEMPT`, then `done VALUE`. `fail` raises an ordinary error and `panic` the worst that the language has,
   both with the text `boom`. `slow` takes a second and `hang` never ends. `GRACE_MS` is the grace period.
+  With `PRIORITY`, it takes from the items of a selector in their order.
 """
 
 from __future__ import annotations
@@ -56,7 +57,8 @@ def _command(client: str, mode: str, brokers: str, topic: str, group: str, setti
         return ["bash", "-c", _CLI_READER, "bash", cli, "subscribe", *target, "--group-id", group]
     if mode == "work":
         grace = ["--grace-period", f"{settings['GRACE_MS'] // 1000}s"] if "GRACE_MS" in settings else []
-        return [cli, "work", *target, "--group", group, *grace, "--exec", "sh", "-c", _CLI_HANDLER]
+        priority = ["--priority"] if "PRIORITY" in settings else []
+        return [cli, "work", *target, "--group", group, *grace, *priority, "--exec", "sh", "-c", _CLI_HANDLER]
     once = ["--at-most-once"] if mode == "publish-once" else []
     return [cli, "publish", *target, *once, "--retry-for", str(settings.get("DEADLINE_MS", 30_000) // 1000)]
 
@@ -196,12 +198,16 @@ class Actor:
         self.foreign = Topic(other or cluster, client)
         self._programs: list[Program] = []
 
-    def start(self, mode: str, address: str | None = None, **settings: int) -> Program:
+    def start(self, mode: str, address: str | None = None, selector: str | None = None, **settings: int) -> Program:
         """Start the client with a single address, by default that of the first broker."""
         group = self.topic.workers if mode == "work" else self.topic.readers
-        command = _command(self.client, mode, address or self.cluster.url(1), self.topic.name, group, settings)
+        command = _command(self.client, mode, address or self.cluster.url(1), selector or self.topic.name, group, settings)
         self._programs.append(Program(command, settings, self.client == "cli"))
         return self._programs[-1]
+
+    def subtopic(self, suffix: str) -> Topic:
+        """Return a further topic, which the pattern `CLIENT.*` matches."""
+        return Topic(self.cluster, f"{self.client}.{suffix}")
 
     def close(self) -> str:
         """End its programs; return what they wrote."""

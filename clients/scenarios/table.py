@@ -170,6 +170,28 @@ def sigterm(actor: Actor) -> Faults:
     yield from ()
 
 
+def selector_consumer(actor: Actor) -> Faults:
+    first = actor.subtopic("first").create("before")
+    consumer = actor.start("consume", selector=f"{actor.client}.*")
+    consumer.prints(f"{first.name}\tbefore")
+    later = actor.subtopic("later").create("after")
+    consumer.prints(f"{later.name}\tafter")
+    actor.topic.is_finished(actor.topic.readers, 2)
+
+    consumer.terminate()
+    assert not actor.topic.group(actor.topic.readers)["members"]
+    yield from ()
+
+
+def selector_worker_with_priority(actor: Actor) -> Faults:
+    actor.subtopic("bulk").create("bulk-1", "bulk-2")
+    urgent = actor.subtopic("urgent").create("urgent-1", "urgent-2")
+    worker = actor.start("work", selector=f"{urgent.name},{actor.client}.*", PRIORITY=1)
+    actor.topic.is_finished(actor.topic.workers, 4)
+    assert [line for line in worker.lines if line.startswith("done")] == ["done urgent-1", "done urgent-2", "done bulk-1", "done bulk-2"]
+    yield from ()
+
+
 class Scenario(NamedTuple):
     play: Callable[[Actor], Faults]
     brokers: int = 1
@@ -191,5 +213,8 @@ TABLE = {
         Scenario(failing_consumer),
         Scenario(ambiguous_outcome),
         Scenario(sigterm),
+        # Runs with brokers or a CLI of 0.3.0 leave out the names that contain `selector`.
+        Scenario(selector_consumer),
+        Scenario(selector_worker_with_priority),
     )
 }
