@@ -45,6 +45,16 @@ import { itemsOf, listed, readDeadLetters, readDelayed, readJobDetail, readJobs,
  * @property {number} [rate_limit] The most deliveries per `rate_period_ms` across all workers; 0 (the default) is no limit.
  * @property {number} [rate_period_ms] The period of `rate_limit` (1 s).
  * @property {'own' | 'all'} [dead_letters] Whose dead letters the group receives from a dead-letter topic (its own).
+ * @property {boolean} [defaults_only] With a selector: only stores the settings, for topics on which the group has none yet.
+ */
+
+/**
+ * What a token for an end user may read. It needs at least one key or key prefix.
+ * @typedef {object} TokenRequest
+ * @property {string} subject The application's name for the user. Limits apply per subject.
+ * @property {string[]} [keys]
+ * @property {string[]} [key_prefixes] Each must end in a delimiter, such as `/`.
+ * @property {number} [ttl_ms] The lifetime: 15 minutes by default, and at most 12 hours.
  */
 
 /**
@@ -73,7 +83,7 @@ import { itemsOf, listed, readDeadLetters, readDelayed, readJobDetail, readJobs,
 const GROUP_SETTINGS = [
   ...['max_attempts', 'ack_wait_ms', 'dead_letter_topic', 'ordered', 'filter', 'from'],
   ...['paused', 'max_in_flight', 'backoff_initial_ms', 'backoff_multiplier', 'backoff_max_ms'],
-  ...['backoff_jitter_percent', 'rate_limit', 'rate_period_ms', 'dead_letters', 'dead_letter_retention_ms'],
+  ...['backoff_jitter_percent', 'rate_limit', 'rate_period_ms', 'dead_letters', 'dead_letter_retention_ms', 'defaults_only'],
 ];
 const SETTINGS = [
   ...['partitions', 'replication_factor', 'min_isr', 'retention_ms', 'retention_bytes', 'compact', 'max_record_bytes'],
@@ -194,6 +204,18 @@ export class Admin {
     return Number((await this.#call('DELETE', delayedPath(topic))).cancelled);
   }
 
+  /**
+   * Creates a token with which an end user can stream some keys of a topic. It needs only `read` on the topic. Pass the result to the
+   * `endUserToken` callback of the user's client.
+   * @param {string} topic
+   * @param {TokenRequest} request
+   * @returns {Promise<{ token: string, expires_ms: number, ttl_ms: number }>}
+   */
+  async createToken(topic, request) {
+    for (const name of Object.keys(request)) refuseUnknown('a token', name, ['subject', 'keys', 'key_prefixes', 'ttl_ms']);
+    return this.#call('POST', `/topics/${segment('topic', topic)}/tokens`, {}, request);
+  }
+
   /** Returns who holds a topic. @param {string} topic @returns {Promise<Json>} */
   async replicas(topic) {
     return this.#call('GET', `/replicas/${segment('topic', topic)}`);
@@ -221,7 +243,8 @@ export class Admin {
 
   /**
    * Changes how the workers of a group take single records of a topic; it needs no workers yet. What is not named stays. The brokers'
-   * `warnings` about the change are logged, and are also in the result.
+   * `warnings` about the change are logged, and are also in the result. With a selector such as `orders.*`, the settings apply to the
+   * topics that match now, and are stored for those that match later.
    * @param {string} group
    * @param {string} topic
    * @param {GroupSettings} settings

@@ -23,6 +23,7 @@ const TOKEN = [(value) => typeof value === 'string', 'a string'];
 /** @type {Record<keyof Settings, import('./options.js').Kind>} */
 const OPTIONS = {
   token: TOKEN,
+  endUserToken: FUNCTION,
   responseTimeoutMs: MILLISECONDS,
   answerTimeoutMs: MILLISECONDS,
   retry: OBJECT,
@@ -46,6 +47,7 @@ export class Client {
    */
   constructor(brokers, settings = {}) {
     const known = checked('a client', settings, OPTIONS);
+    if (known.token && known.endUserToken) throw new TypeError('a client takes either token or endUserToken');
     const retry = { ...RETRY, ...checked('retry', known.retry ?? {}, RETRY_OPTIONS) };
     const answerTimeoutMs = known.responseTimeoutMs ?? known.answerTimeoutMs ?? SETTINGS.answerTimeoutMs;
     const log = (/** @type {string} */ line) => {
@@ -55,7 +57,10 @@ export class Client {
         // A log that cannot be written must not decide the outcome of a request or of a record.
       }
     };
-    this.#transport = new Transport(new BrokerBook(brokerList(brokers)), { ...SETTINGS, ...known, answerTimeoutMs, retry, log });
+
+    // Without shuffling, all browsers would connect to the first broker, and fail over to the same next one.
+    const urls = known.endUserToken ? shuffled(brokerList(brokers)) : brokerList(brokers);
+    this.#transport = new Transport(new BrokerBook(urls), { ...SETTINGS, ...known, answerTimeoutMs, retry, log });
   }
 
   /** The admin calls. */
@@ -78,7 +83,7 @@ export class Client {
   }
 
   /**
-   * Returns a consumer of a topic. It joins its group with the first poll.
+   * Returns a consumer of a topic, or of a selector such as `urgent,orders.*`. It joins its group with the first poll.
    * @template [T=any] What the values of the records are.
    * @param {string} topic
    * @param {import('./consumer.js').ConsumerOptions} [options]
@@ -89,7 +94,7 @@ export class Client {
   }
 
   /**
-   * Returns a stream of server-sent events. It opens with the first record.
+   * Returns a stream of server-sent events from a topic, or from a selector such as `urgent,orders.*`. It opens with the first record.
    * @template [T=any] What the values of the records are.
    * @param {string} topic
    * @param {import('./stream.js').StreamOptions} [options]
@@ -103,7 +108,7 @@ export class Client {
    * Calls a handler for each record of a topic, which the group's workers share. A record is acknowledged when the handler returns, or
    * its promise resolves. If it throws, the record is retried later, and after the last attempt (10 by default) it is moved to
    * `<topic>.dead`; see also `Retry`, `DeadLetter`, `Release` and `Snooze`. The worker waits through outages. Resolves once `signal` is
-   * aborted and the running handlers have finished, or `gracePeriodMs` is over.
+   * aborted and the running handlers have finished, or `gracePeriodMs` is over. `topic` can be a selector such as `urgent,orders.*`.
    * @template [T=any] What the values of the records are.
    * @param {string} topic
    * @param {string} group
@@ -117,17 +122,18 @@ export class Client {
 
   /**
    * Waits for records that no other worker of the group has; there are none at the end of the wait (15 s). They are the caller's until
-   * it says what became of them with `ack`, or for 30 s, if nothing was said of the group. `work` does all that.
+   * it says what became of them with `ack`, or for 30 s, if nothing was said of the group. `work` does all that. With a selector, all
+   * records are from one topic, which `ack` needs.
    * @template [T=any] What the values of the records are.
    * @param {string} topic
    * @param {string} group
-   * @param {{ maxRecords?: number, waitMs?: number }} [options]
+   * @param {{ maxRecords?: number, waitMs?: number, priority?: boolean }} [options]
    * @returns {Promise<import('./records.js').TakenRecord<T>[]>}
    */
   async take(topic, group, options = {}) {
     const startTime = Date.now();
     const records = await new Work(this.#transport, topic, group).take(options);
-    spansOf(this.#transport, topic, group)?.receive(records, startTime);
+    spansOf(this.#transport, records[0]?.topic ?? topic, group)?.receive(records, startTime);
     return records;
   }
 
@@ -161,4 +167,10 @@ export class Client {
     await this.#transport.learn();
     return record;
   }
+}
+
+/** @param {string[]} urls */
+function shuffled(urls) {
+  const ranked = urls.map((url) => ({ url, rank: Math.random() }));
+  return ranked.sort((a, b) => a.rank - b.rank).map(({ url }) => url);
 }

@@ -4,10 +4,12 @@
 // records come in order of offset and none comes twice in one session. What is kept beyond a session is only what was committed.
 
 import { TakenOver, UNNAMED, Unavailable, refusedWith } from './errors.js';
-import { FLAG, MILLISECONDS, START, TEXT, WHOLE, checked, placeOf, segment } from './options.js';
+import { FILTER, FLAG, MILLISECONDS, START, TEXT, WHOLE } from './options.js';
+import { checked, filterQuery, isSelector, placeOf, refuseNamedFilter, segment } from './options.js';
 import { Places } from './places.js';
 import { unlessEnding } from './process.js';
 import { pause } from './retry.js';
+import { SelectedTopics } from './selected.js';
 import { Member } from './session.js';
 import { spansOf } from './tracing.js';
 
@@ -19,7 +21,7 @@ import { spansOf } from './tracing.js';
 
 /**
  * How a topic is consumed.
- * @typedef {object} ConsumerOptions
+ * @typedef {object} ReadOptions
  * @property {string} [group] The group that shares the topic's partitions; without one every partition is read.
  * @property {string} [consumer] Who reads. In a group each process needs a name of its own, and is given one if none is named.
  * @property {'committed' | 'earliest' | 'latest' | number | Date} [start] Where to begin; in a group only where it has no position yet.
@@ -34,6 +36,8 @@ import { spansOf } from './tracing.js';
  *   minutes by default), and then others may take them.
  */
 
+/** @typedef {ReadOptions & import('./options.js').FilterOptions} ConsumerOptions */
+
 /** @type {Record<keyof ConsumerOptions, import('./options.js').Kind>} */
 const OPTIONS = {
   group: TEXT,
@@ -45,6 +49,7 @@ const OPTIONS = {
   standby: FLAG,
   preferReplica: WHOLE,
   workTimeoutMs: MILLISECONDS,
+  ...FILTER,
 };
 /** How much longer than the long-poll itself an answer is waited for. */
 const ANSWER_SLACK_MS = 3_000;
@@ -61,8 +66,8 @@ const STALE = ['TOPIC_NOT_FOUND', 'PARTITION_NOT_FOUND', 'OFFSET_OUT_OF_RANGE'];
 const NOT_COMMITTED = ['MEMBER_FENCED', 'OFFSET_OUT_OF_RANGE'];
 
 /**
- * Reads one topic: `for await (const record of consumer)`, or `poll`, one at a time: asking for more says that what was handed out is
- * finished. Close it in the end, so that it leaves its group at once.
+ * Reads a topic, or the topics of a selector: `for await (const record of consumer)`, or `poll`, one at a time: asking for more says that
+ * what was handed out is finished. Close it in the end, so that it leaves its group at once.
  * @template [T=any] What the values of the records are.
  */
 export class Consumer {
@@ -70,6 +75,8 @@ export class Consumer {
   #topic;
   #options;
   #places;
+  /** Replaces the places and the assignment if the topic is a selector. @type {SelectedTopics | undefined} */
+  #selected;
   /** @type {number[]} */
   #assigned = [];
   /** The configured start still counts: it is not settled where the partitions of the first join begin. */
@@ -95,14 +102,21 @@ export class Consumer {
   constructor(transport, topic, options) {
     segment('topic', topic);
     const known = checked('a consumer', options, OPTIONS);
+    refuseNamedFilter(known);
     this.#transport = transport;
     this.#topic = topic;
     this.#options = { autoCommit: true, maxRecords: 500, waitMs: 15_000, standby: true, ...known };
     this.#places = new Places(topic, known.start ?? 'committed', known.group !== undefined);
     this.#member = new Member(this, transport, topic, known);
+    if (isSelector(topic)) this.#selected = new SelectedTopics(transport, this.#member, topic, this.#options);
   }
 
-  /** The partitions that this consumer may read now. */
+  /** Holds the records that were read and not handed out. */
+  get #buffer() {
+    return this.#selected ?? this.#places;
+  }
+
+  /** The partitions that this consumer may read now. Always empty for a selector. */
   get partitions() {
     return this.#member.isTakenOver ? [] : [...this.#assigned];
   }
@@ -115,15 +129,16 @@ export class Consumer {
   /**
    * Waits for records, at most the configured time. With `autoCommit` those of the poll before are committed first. The list is
    * empty when none came in time, and once before partitions go to other members: what was finished in them can be committed until
-   * the next call. After an error the call can be made again; the place is kept.
+   * the next call. With a selector there is no such notice, so commit before each call. After an error the call can be made again; the
+   * place is kept.
    * @returns {Promise<ConsumerRecord<T>[]>}
    */
   async poll() {
     const startTime = Date.now();
-    this.#places.finish();
+    this.#buffer.finish();
     try {
       await this.#member.ready();
-      if (this.#places.waiting === 0) await this.#commitAndFetch();
+      if (this.#buffer.waiting === 0) await this.#commitAndFetch();
     } catch (error) {
       // The caller may never come back.
       this.#member.heartbeats.rest();
@@ -138,10 +153,10 @@ export class Consumer {
     try {
       while (!this.#abort.signal.aborted) {
         const startTime = Date.now();
-        this.#places.finish();
+        this.#buffer.finish();
         await this.#member.ready();
         await this.#keepWaiting();
-        while (this.#places.waiting === 0) await this.#commitAndFetch();
+        while (this.#buffer.waiting === 0) await this.#commitAndFetch();
         yield* this.#handOut(startTime, 1);
       }
     } catch (error) {
@@ -157,7 +172,7 @@ export class Consumer {
   /** Heartbeats go on meanwhile: a broker that hangs may take up a whole session. */
   async #commitAndFetch() {
     await this.#autoCommit();
-    await this.#fetch();
+    await (this.#selected ? this.#fetchSelected(this.#selected) : this.#fetch());
   }
 
   /**
@@ -166,12 +181,14 @@ export class Consumer {
    * @param {number} [count]
    */
   #handOut(startTime, count) {
-    const records = this.#places.handOut(count);
-    const { epoch, fields, heartbeats } = this.#member;
+    const records = this.#buffer.handOut(count);
+    const { epoch, subscription, heartbeats } = this.#member;
     const isMember = epoch !== undefined && !this.#abort.signal.aborted;
-    if (isMember && records.length > 0) heartbeats.begin({ topic: this.#topic, ...fields }, this.#renewEveryMs);
+    if (isMember && records.length > 0) heartbeats.begin(subscription, this.#selected?.renewEveryMs ?? this.#renewEveryMs);
     else heartbeats.rest();
-    spansOf(this.#transport, this.#topic, this.#options.group)?.receive(records, startTime);
+
+    const topic = records.length === 1 ? records[0].topic : this.#topic;
+    spansOf(this.#transport, topic, this.#options.group)?.receive(records, startTime);
     return records;
   }
 
@@ -180,14 +197,17 @@ export class Consumer {
    * partition has another consumer by now, or the work took longer than the session: nothing was committed
    * there, and what was not before is read again, there or here. The other partitions are committed all the
    * same. Throws a TypeError without a name.
-   * @param {{ partition: number, offset: number }} [record]
+   * @param {{ topic?: string, partition: number, offset: number }} [record] With a selector, it needs its `topic`.
    * @returns {Promise<void>}
    */
   async commit(record) {
     if (!this.#member.isNamed) throw new TypeError(UNNAMED);
     await this.#member.ready();
+    const named = record && [placeOf(record)];
+    if (this.#selected) return this.#selected.commit(record);
+
     if (!record) this.#places.finish();
-    const due = record ? [placeOf(record)] : this.#places.due();
+    const due = named || this.#places.due();
     const refusals = await this.#commitEach(due);
     for (const [partition, { code }] of refusals) {
       // A record that the caller named may never have been there.
@@ -198,11 +218,12 @@ export class Consumer {
   }
 
   /**
-   * Reads on from an offset in a partition; records before it may come again.
+   * Reads on from an offset in a partition; records before it may come again. Throws a TypeError for a selector.
    * @param {number} partition
    * @param {number} offset
    */
   seek(partition, offset) {
+    if (this.#selected) throw new TypeError('seek needs a single topic');
     this.#places.seek(...placeOf({ partition, offset }));
   }
 
@@ -243,6 +264,8 @@ export class Consumer {
    */
   async #autoCommit(signal) {
     if (!this.#options.autoCommit || !this.#member.isNamed) return;
+    if (this.#selected) return this.#selected.commitFinished();
+
     if ((await this.#commitEach(this.#ownDue())).size === 0) return;
     try {
       await this.#join(signal);
@@ -294,10 +317,26 @@ export class Consumer {
 
   /** Renews the membership if it is time, and drops the waiting records that others are to handle. */
   async #keepWaiting() {
-    if (this.#places.waiting === 0 || !this.#renewalDue()) return;
+    if (this.#buffer.waiting === 0 || !(this.#selected?.isRenewalDue ?? this.#renewalDue())) return;
     // Whoever is given a partition that this one gives up begins behind the last commit.
     await this.#autoCommit();
-    await this.#join();
+    await (this.#selected ? this.#selected.renew(this.#abort.signal) : this.#join());
+  }
+
+  /** @param {SelectedTopics} selected */
+  async #fetchSelected(selected) {
+    // Before the wait, during which the broker may fail.
+    await this.#transport.learn();
+
+    for (;;) {
+      try {
+        await selected.fetch(this.#abort.signal);
+        this.#refusals = 0;
+        return;
+      } catch (error) {
+        await this.#passOverIfStale(error);
+      }
+    }
   }
 
   /**
@@ -342,8 +381,10 @@ export class Consumer {
       // A partition that was just assigned is read once its start is known.
       this.#outdated = !this.#places.take(cursors, body);
       if (body.records.length > 0 || performance.now() - asked >= wait / 2) return;
-      // A broker that is stopping lets go of its readers.
-      await this.#transport.passOver(reply.broker, this.#abort.signal);
+
+      // A filtered scan that stopped early continues at the same broker. A broker that is stopping responds without progress.
+      const hasAdvanced = [...this.#places.cursors(this.#assigned)].some(([partition, next]) => next !== cursors.get(partition));
+      if (!hasAdvanced) await this.#transport.passOver(reply.broker, this.#abort.signal);
     }
   }
 
@@ -360,6 +401,7 @@ export class Consumer {
         max_records: maxRecords,
         timeout_ms: Math.round(wait),
         ...this.#member.fields,
+        ...filterQuery(this.#options),
         prefer_replica: preferReplica,
       },
       patienceMs: wait + ANSWER_SLACK_MS,
@@ -378,6 +420,11 @@ export class Consumer {
       await pause(this.#transport.settings.retry.firstMs, this.#abort.signal);
       return this.#join();
     }
+    await this.#passOverIfStale(error);
+  }
+
+  /** Moves on to another broker if this one may have outdated metadata, and otherwise throws the error. @param {unknown} error */
+  async #passOverIfStale(error) {
     if (!refusedWith(error, STALE)) throw error;
     this.#refusals += 1;
     if (this.#refusals >= Math.max(REFUSALS_MIN, this.#transport.book.size)) {

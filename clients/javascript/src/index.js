@@ -53,6 +53,8 @@ export * as default from './index.js';
  * @typedef {import('./worker.js').WorkOptions} WorkOptions
  * @typedef {import('./work.js').Verdict} Verdict
  * @typedef {import('./transport.js').Settings} Settings
+ * @typedef {import('./tokens.js').TokenCallback} TokenCallback
+ * @typedef {import('./admin.js').TokenRequest} TokenRequest
  * @typedef {import('./admin.js').TopicSettings} TopicSettings
  * @typedef {import('./admin.js').GroupSettings} GroupSettings
  */

@@ -27,6 +27,41 @@ export const START = [
   'committed, earliest, latest, an offset or a Date',
 ];
 
+/**
+ * Selects the records of a reader that has neither `group` nor `consumer`.
+ * @typedef {object} FilterOptions
+ * @property {string | string[]} [key] A record must have one of these keys, or a key with one of the prefixes.
+ * @property {string | string[]} [keyPrefix] See `key`.
+ * @property {string | string[]} [filter] Conditions that must all hold: `header:NAME=TEXT`, `header:NAME^=TEXT`, `key=TEXT` or `key^=TEXT`.
+ */
+
+/** An empty array is refused, because brokers would return every record instead of none. @type {Kind} */
+const TEXTS = [(value) => [value].flat().length > 0 && [value].flat().every(TEXT[0]), 'one or more non-empty strings'];
+export const FILTER = { key: TEXTS, keyPrefix: TEXTS, filter: TEXTS };
+
+/** Returns the query parameters of a filter. @param {FilterOptions} options */
+export function filterQuery({ key, keyPrefix, filter }) {
+  return { key, key_prefix: keyPrefix, filter };
+}
+
+/** Throws a TypeError for a filter that brokers would refuse. @param {FilterOptions & { group?: string, consumer?: string }} options */
+export function refuseNamedFilter({ key, keyPrefix, filter, group, consumer }) {
+  if ((key ?? keyPrefix ?? filter) !== undefined && (group ?? consumer) !== undefined) {
+    throw new TypeError('key, keyPrefix and filter cannot be combined with group or consumer: use a work queue with a filter');
+  }
+}
+
+/** Whether a text is a list of topic names and patterns, such as `urgent,orders.*`, rather than one name. @param {string} topic */
+export function isSelector(topic) {
+  return /[*,]/.test(topic);
+}
+
+/** Returns the topic of a record that a reader of a selector commits. @param {{ topic?: string }} record */
+export function topicOf({ topic }) {
+  if (typeof topic !== 'string') throw new TypeError('a commit for a selector needs the topic: pass a record, or add its topic');
+  return topic;
+}
+
 /** Smaller numbers are times before 1973, or more likely seconds. */
 const TIME_MS_MIN = 1e11;
 /** @type {Kind} */
@@ -43,6 +78,11 @@ export function timeMs(time) {
 /** Returns a start as brokers read it. @param {string | number | Date} start */
 export function startText(start) {
   return start instanceof Date ? `timestamp:${start.getTime()}` : String(start);
+}
+
+/** Returns the parameter `from` for a start that applies where nothing is committed. @param {string | number | Date} [start] */
+export function fromText(start) {
+  return start === undefined || start === 'committed' ? undefined : startText(start);
 }
 
 /** @param {string[]} words @returns {Kind} */

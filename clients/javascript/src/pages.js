@@ -25,6 +25,7 @@ import { contentOf, fromWire } from './records.js';
  * @property {number} attempts
  * @property {string} [lastError]
  * @property {number} [nextAttemptMs] Milliseconds since 1970.
+ * @property {boolean} [cancelled] Whether the job was cancelled in flight, and finishes when its worker reports or times out.
  */
 
 /**
@@ -85,6 +86,7 @@ export function readJobs({ jobs }) {
     attempts: Number(job.attempts),
     lastError: job.last_error ?? undefined,
     nextAttemptMs: job.next_attempt_ms ? Number(job.next_attempt_ms) : undefined,
+    cancelled: job.cancelled === true,
   }));
 }
 

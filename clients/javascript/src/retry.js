@@ -82,3 +82,20 @@ export function pause(ms, signal) {
     signal?.addEventListener('abort', aborted, { once: true });
   });
 }
+
+/**
+ * Waits for a part of an answer; rejects at once when the signal is aborted. That it was given to `fetch` is
+ * not enough: Node forgets it if garbage is collected after the headers came.
+ * @template T
+ * @param {Promise<T>} part
+ * @param {AbortSignal} signal
+ * @returns {Promise<T>}
+ */
+export function unlessAborted(part, signal) {
+  return new Promise((resolve, reject) => {
+    const aborted = () => reject(signal.reason);
+    if (signal.aborted) aborted();
+    signal.addEventListener('abort', aborted, { once: true });
+    part.then(resolve, reject).finally(() => signal.removeEventListener('abort', aborted));
+  });
+}

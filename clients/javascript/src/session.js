@@ -4,6 +4,7 @@
 // told last, and does not say which partitions it reads: that renews the session and changes nothing else, however late it arrives.
 
 import { OutcomeUnknown, TakenOver, Unavailable, refusedWith } from './errors.js';
+import { isSelector } from './options.js';
 import { joined, left, madeUpName, unlessEnding } from './process.js';
 import { randomId } from './transport.js';
 
@@ -23,7 +24,7 @@ const DROPPED = new FinalizationRegistry((member) => member.end());
 
 /** What a consumer or a stream is to brokers. It does not hold the reader itself, so that one that is dropped can be forgotten. */
 export class Member {
-  /** As the coordinator told it last. @type {number | undefined} */
+  /** As the coordinator told it last; for a selector, the highest of its topics. @type {number | undefined} */
   epoch;
   #reader;
   #transport;
@@ -70,6 +71,11 @@ export class Member {
     return { group_id: this.#group, ...consumer, member_epoch: this.epoch, instance: this.#instance };
   }
 
+  /** The body of a heartbeat. */
+  get subscription() {
+    return { [isSelector(this.#topic) ? 'topics' : 'topic']: this.#topic, ...this.fields };
+  }
+
   /** Throws if this reader has stopped for good. */
   async ready() {
     if (this.#takenOver) throw this.#takenOver;
@@ -80,6 +86,16 @@ export class Member {
   join() {
     this.#joined = this.#group !== undefined;
     if (this.#joined) joined(this);
+  }
+
+  /**
+   * Takes over the name in the topics of a selector. Once there is an epoch, only renews the existing memberships.
+   * @param {{ signal?: AbortSignal, patienceMs?: number, deadlineMs?: number }} limits
+   */
+  async subscribeTopics(limits) {
+    const reply = await this.send({ method: 'POST', path: '/subscribe', body: this.subscription, ...limits });
+    this.epoch = Math.max(this.epoch ?? 0, Number(this.#transport.parse(reply).member_epoch));
+    this.join();
   }
 
   /**
@@ -105,7 +121,7 @@ export class Member {
    * @returns {Promise<any>}
    */
   async ask(path, more, signal) {
-    const body = { topic: this.#topic, ...more, ...this.fields };
+    const body = { topic: this.#topic, ...this.fields, ...more };
     try {
       return this.#transport.parse(await this.send({ method: 'POST', path, body, signal }));
     } catch (error) {
@@ -156,14 +172,17 @@ export class Member {
 
   /** Leaves the group, so that others take the partitions over at once. */
   async leave() {
-    const body = { topic: this.#topic, ...this.fields, instance: undefined };
     this.heartbeats.rest();
     try {
       if (!this.#joined || this.#takenOver) return;
+      // An aborted poll may have joined topics in a later epoch. Those memberships end only if the request names it.
+      if (isSelector(this.#topic) && this.epoch !== undefined) await this.subscribeTopics(LEAVE);
+
+      const body = { ...this.subscription, instance: undefined };
       await this.#transport.send({ method: 'POST', path: '/unsubscribe', body, ...LEAVE });
     } catch (error) {
-      // The membership ends with its session.
-      if (!(error instanceof Unavailable || error instanceof OutcomeUnknown)) throw error;
+      // The membership ends with its session, or is already another process's.
+      if (!(error instanceof Unavailable || error instanceof OutcomeUnknown || error instanceof TakenOver)) throw error;
     } finally {
       this.end();
     }

@@ -2,13 +2,14 @@
 
 import { OutcomeUnknown, TakenOver, UNNAMED, Unavailable, refusal, refusedWith } from './errors.js';
 import { EventParser } from './events.js';
-import { START, TEXT, checked, oneOf, placeOf, segment, startText } from './options.js';
+import { FILTER, START, TEXT } from './options.js';
+import { checked, filterQuery, fromText, isSelector, oneOf, placeOf, refuseNamedFilter, segment, topicOf } from './options.js';
 import { unlessEnding } from './process.js';
 import { fromWire } from './records.js';
-import { pause } from './retry.js';
+import { pause, unlessAborted } from './retry.js';
 import { Member } from './session.js';
 import { spansOf } from './tracing.js';
-import { judge, unlessAborted } from './transport.js';
+import { judge } from './transport.js';
 
 /**
  * @template [T=any]
@@ -18,7 +19,7 @@ import { judge, unlessAborted } from './transport.js';
 
 /**
  * How a topic is streamed.
- * @typedef {object} StreamOptions
+ * @typedef {object} FollowOptions
  * @property {string} [group] The group that shares the topic's partitions; without one every partition is read.
  * @property {string} [consumer] Who reads. In a group each process needs a name of its own, and is given one if none is named.
  * @property {'committed' | 'earliest' | 'latest' | number | Date} [start] Where to begin if nothing was finished yet; `committed`
@@ -28,6 +29,9 @@ import { judge, unlessAborted } from './transport.js';
  * @property {string} [lastEventId] Goes on behind this event of an earlier stream.
  */
 
+/** @typedef {FollowOptions & import('./options.js').FilterOptions} StreamOptions */
+/** @typedef {{ topic: string, partition: number, offset: number }} Position */
+
 /**
  * What a stream tells: `kind` is `record`, `control`, `rebalance` or what newer brokers send.
  * @template [T=any]
@@ -35,7 +39,7 @@ import { judge, unlessAborted } from './transport.js';
  */
 
 /** @type {Record<keyof StreamOptions, import('./options.js').Kind>} */
-const OPTIONS = { group: TEXT, consumer: TEXT, start: START, commit: oneOf('auto', 'manual'), lastEventId: TEXT };
+const OPTIONS = { group: TEXT, consumer: TEXT, start: START, commit: oneOf('auto', 'manual'), lastEventId: TEXT, ...FILTER };
 
 /** Brokers show every few seconds that they live; one that is silent for so long is given up. */
 const SILENCE_MAX_MS = 20_000;
@@ -55,6 +59,13 @@ export class Stream {
   /** @type {string | undefined} */
   #lastEventId;
   #member;
+  #hasSelector;
+  /** With a selector, the member's epoch in each topic. @type {Map<string, number>} */
+  #epochs = new Map();
+  /** The end user's token with which the connection was opened. @type {string | undefined} */
+  #token;
+  /** Whether the connection ends because of its token, and not because of its broker. */
+  #isRenewing = false;
   #waitMs = REOPEN_MS;
   #opened = false;
   /** Whether there was a partition to read. */
@@ -63,13 +74,13 @@ export class Stream {
   #abort = new AbortController();
   /** @type {Promise<void> | undefined} */
   #closing;
-  /** The last record of each partition that was handed out and not committed. @type {Map<number, number>} */
+  /** The last record of each partition that was handed out and not committed, by `keyOf`. @type {Map<string, Position>} */
   #handed = new Map();
-  /** The same for records that the caller has finished, with automatic commits. @type {Map<number, number>} */
+  /** The same for records that the caller has finished, with automatic commits. @type {Map<string, Position>} */
   #finished = new Map();
   #committedAt = performance.now();
-  /** Partitions that a commit was refused of: what is not committed there is read again. @type {Set<number>} */
-  #fenced = new Set();
+  /** Partitions that a commit was refused of: what is not committed there is read again. @type {Map<string, Position>} */
+  #fenced = new Map();
 
   /**
    * Made by `Client.stream`.
@@ -82,6 +93,8 @@ export class Stream {
     this.#transport = transport;
     this.#topic = topic;
     this.#options = checked('a stream', options, OPTIONS);
+    refuseNamedFilter(this.#options);
+    this.#hasSelector = isSelector(topic);
     this.#member = new Member(this, transport, topic, this.#options);
     this.#lastEventId = this.#options.lastEventId;
   }
@@ -127,6 +140,8 @@ export class Stream {
         throw error;
       }
       const parser = new EventParser();
+      const disconnected = new AbortController();
+      this.#reconnectWithNextToken(reader, disconnected.signal);
       try {
         const { signal } = this.#abort;
         for (let chunk = await next(reader, signal); chunk; chunk = await this.#nextChunk(reader)) {
@@ -141,11 +156,36 @@ export class Stream {
           }
         }
       } finally {
+        disconnected.abort();
         // It fails only for a connection that is gone already.
         await reader.cancel().catch(() => {});
       }
       // The stream broke off or was closed: another broker is asked next.
-      this.#transport.avoid(this.#broker);
+      if (!this.#isRenewing) this.#transport.avoid(this.#broker);
+    }
+  }
+
+  /**
+   * Ends the connection once the end user has a newer token. Events that were received and not handed out are sent again.
+   * @param {ReadableStreamDefaultReader<Uint8Array>} reader
+   * @param {AbortSignal} disconnected
+   */
+  async #reconnectWithNextToken(reader, disconnected) {
+    if (this.#token === undefined) return;
+
+    // A closed stream must not keep renewing, even if nobody resumes its loop.
+    const stop = new AbortController();
+    const abort = () => stop.abort();
+    for (const signal of [disconnected, this.#abort.signal]) signal.addEventListener('abort', abort, { signal: stop.signal });
+
+    try {
+      await this.#transport.tokens?.awaitReplacement(this.#token, stop.signal);
+      stop.signal.throwIfAborted();
+      this.#isRenewing = true;
+      this.#waitMs = 0;
+      await reader.cancel();
+    } catch {
+      // The connection has already ended.
     }
   }
 
@@ -169,35 +209,57 @@ export class Stream {
    * up to a record; for `commit: 'manual'`. Throws `MEMBER_FENCED` when a partition has another consumer by
    * now: nothing was committed there, and what was not before is read again, there or here. The other partitions
    * are committed all the same. Throws a TypeError without a name.
-   * @param {{ partition: number, offset: number }} [record]
+   * @param {{ topic?: string, partition: number, offset: number }} [record] With a selector, it needs its `topic`.
    * @returns {Promise<void>}
    */
   async commit(record) {
     if (!this.#member.isNamed) throw new TypeError(UNNAMED);
     await this.#member.ready();
-    const due = record ? [placeOf(record)] : [...this.#handed];
+    const due = record ? [this.#positionOf(record)] : [...this.#handed.values()];
     let refusal;
-    for (const [partition, offset] of due) {
+    for (const position of due) {
       try {
-        await this.#commitTo(partition, offset);
+        await this.#commitTo(position);
       } catch (error) {
         if (!refusedWith(error, ['MEMBER_FENCED'])) throw error;
         refusal ??= error;
-        this.#handed.delete(partition);
-        this.#finished.delete(partition);
-        this.#fenced.add(partition);
-        this.#lastEventId = without(this.#lastEventId, this.#fenced);
+        const key = keyOf(position);
+        this.#handed.delete(key);
+        this.#finished.delete(key);
+        this.#fenced.set(key, position);
+        this.#setEventId(this.#lastEventId);
       }
     }
     if (refusal) throw refusal;
   }
 
-  /** @param {number} partition @param {number} offset */
-  async #commitTo(partition, offset) {
-    await this.#member.ask('/commit', { partition, offset });
-    for (const uncommitted of [this.#handed, this.#finished]) {
-      if ((uncommitted.get(partition) ?? Infinity) <= offset) uncommitted.delete(partition);
+  /** @param {{ topic?: string, partition: number, offset: number }} record @returns {Position} */
+  #positionOf(record) {
+    const [partition, offset] = placeOf(record);
+    return { topic: this.#hasSelector ? topicOf(record) : this.#topic, partition, offset };
+  }
+
+  /** @param {Position} position */
+  async #commitTo(position) {
+    const epoch = this.#hasSelector ? { member_epoch: this.#epochs.get(position.topic) } : {};
+    try {
+      await this.#member.ask('/commit', { ...position, ...epoch });
+    } catch (error) {
+      // A deleted topic has no offsets to keep, and the selector's other topics are still read.
+      if (!this.#hasSelector || !refusedWith(error, ['TOPIC_NOT_FOUND'])) throw error;
     }
+
+    const key = keyOf(position);
+    for (const uncommitted of [this.#handed, this.#finished]) {
+      if ((uncommitted.get(key)?.offset ?? Infinity) <= position.offset) uncommitted.delete(key);
+    }
+  }
+
+  /** Keeps an event's id, except that fenced partitions resume at their committed offsets. @param {string | undefined} id */
+  #setEventId(id) {
+    const fenced = new Set(Array.from(this.#fenced.values(), ({ partition }) => Number(partition)));
+    // A selector's id is opaque, so it is dropped as a whole.
+    this.#lastEventId = this.#hasSelector && fenced.size > 0 ? undefined : without(id || undefined, fenced);
   }
 
   /** Counts every record that was handed out as finished: the caller asks for more. */
@@ -207,11 +269,13 @@ export class Stream {
 
   /** Commits automatically. If the membership has ended, the next rebalance shows what can still be committed. */
   async #commitFinished() {
-    for (const [partition, offset] of this.#finished) {
+    for (const position of this.#finished.values()) {
       try {
-        await this.#commitTo(partition, offset);
+        await this.#commitTo(position);
       } catch (error) {
-        if (!refusedWith(error, ['MEMBER_FENCED', 'OFFSET_OUT_OF_RANGE'])) throw error;
+        // A selector stops matching a topic whose grant is revoked.
+        if (this.#hasSelector && refusedWith(error, ['FORBIDDEN'])) this.#forget(position.topic, []);
+        else if (!refusedWith(error, ['MEMBER_FENCED', 'OFFSET_OUT_OF_RANGE'])) throw error;
       }
     }
     this.#committedAt = performance.now();
@@ -244,7 +308,14 @@ export class Stream {
 
   async #open() {
     if (this.#opened) await pause(this.#waitMs, this.#abort.signal);
+    // A selector's stream takes over the name whenever it opens, so first find out whether another process has it.
+    if (this.#hasSelector && this.#member.epoch !== undefined) await this.#member.subscribeTopics({ signal: this.#abort.signal });
+
     const reply = await this.#asked();
+    this.#token = reply.token;
+    this.#isRenewing = false;
+    this.#waitMs ||= REOPEN_MS;
+    this.#epochs.clear();
     this.#opened = true;
     this.#member.join();
     this.#fenced.clear();
@@ -256,18 +327,19 @@ export class Stream {
 
   /** @returns {Promise<import('./transport.js').Reply>} */
   async #asked() {
-    const { start } = this.#options;
     /** @type {Record<string, string>} */
     const headers = { accept: 'text/event-stream' };
     if (this.#lastEventId !== undefined) headers['last-event-id'] = this.#lastEventId;
     const query = {
       ...this.#member.fields,
+      ...(this.#hasSelector ? { topics: this.#topic, member_epoch: undefined } : {}),
+      ...filterQuery(this.#options),
       // For partitions that the last event does not name yet.
-      from: start === undefined || start === 'committed' ? undefined : startText(start),
+      from: fromText(this.#options.start),
       // The broker's `auto` would commit what it has sent, although the caller may never get to it.
       commit: this.#member.isNamed ? 'manual' : undefined,
     };
-    const path = `/topics/${encodeURIComponent(this.#topic)}/stream`;
+    const path = this.#hasSelector ? '/stream' : `/topics/${encodeURIComponent(this.#topic)}/stream`;
     const more = { headers, signal: this.#abort.signal, patienceMs: SILENCE_MAX_MS, stream: true };
     try {
       return await this.#member.send({ method: 'GET', path, query, ...more });
@@ -285,7 +357,7 @@ export class Stream {
    * @returns {StreamEvent<T> | undefined}
    */
   #take(message) {
-    if (message.id !== undefined) this.#lastEventId = without(message.id, this.#fenced);
+    if (message.id !== undefined) this.#setEventId(message.id);
     if (message.retryMs !== undefined) this.#waitMs = message.retryMs;
     if (message.data === '') return undefined;
     let data;
@@ -300,20 +372,60 @@ export class Stream {
       // A token that ended has a successor, perhaps: opening the stream again tells.
       const isFinal = judge(problem.status, problem) === 'no' && problem.code !== 'UNAUTHENTICATED';
       if (isFinal) throw this.#member.seen(refusal(this.#broker, problem));
+
+      if (problem.code === 'UNAUTHENTICATED' && this.#token !== undefined) {
+        this.#transport.tokens?.reject(this.#token);
+        this.#isRenewing = true;
+      }
       return undefined;
     }
+
+    if (kind !== 'record') {
+      if (this.#hasSelector) this.#noteTopicStatus(kind, data);
+      else this.#noteStatus(kind, data);
+      return { kind, data, id: message.id };
+    }
+
+    const record = fromWire(this.#hasSelector ? data.topic : this.#topic, data);
+    if (this.#member.isNamed) this.#handed.set(keyOf(record), this.#positionOf(record));
+    spansOf(this.#transport, record.topic, this.#options.group)?.receive([record]);
+    return { kind, data, id: message.id, record };
+  }
+
+  /** Applies an event other than a record, in a stream of one topic. @param {string} kind @param {any} data */
+  #noteStatus(kind, data) {
     if (data?.member_epoch !== undefined) this.#member.epoch = Number(data.member_epoch);
     if (kind === 'control' && data.partitions?.length === 0) this.#member.sayItWaits();
     if (kind === 'rebalance') {
       this.#tellStart(data.partitions);
-      this.#forget(data.partitions);
-      for (const partition of data.gained ?? []) this.#fenced.delete(Number(partition));
+      this.#rebalanced(this.#topic, data);
     }
-    if (kind !== 'record') return { kind, data, id: message.id };
-    const record = fromWire(this.#topic, data);
-    this.#handed.set(record.partition, record.offset);
-    spansOf(this.#transport, this.#topic, this.#options.group)?.receive([record]);
-    return { kind, data, id: message.id, record };
+  }
+
+  /** The same in a stream of a selector, where each such event is about one topic. @param {string} kind @param {any} data */
+  #noteTopicStatus(kind, data) {
+    if (kind !== 'control' && kind !== 'rebalance') return;
+    const { topic } = data;
+
+    if (this.#options.group !== undefined) {
+      this.#epochs.set(topic, Number(data.member_epoch));
+      this.#member.epoch = Math.max(this.#member.epoch ?? 0, Number(data.member_epoch));
+    }
+    if (kind === 'rebalance') this.#rebalanced(topic, data);
+
+    // The stream has moved back, for example in a recreated topic. Committing the old offset would skip records.
+    for (const { partition, next_offset: nextOffset } of data.partitions) {
+      const key = keyOf({ topic, partition });
+      for (const uncommitted of [this.#handed, this.#finished]) {
+        if ((uncommitted.get(key)?.offset ?? -1) >= Number(nextOffset)) uncommitted.delete(key);
+      }
+    }
+  }
+
+  /** @param {string} topic @param {{ partitions: { partition: number, committed: number }[], gained?: number[] }} change */
+  #rebalanced(topic, { partitions, gained = [] }) {
+    this.#forget(topic, partitions);
+    for (const partition of gained) this.#fenced.delete(keyOf({ topic, partition }));
   }
 
   /** @param {{ partition: number, next_offset: number, committed: number }[]} held */
@@ -328,16 +440,22 @@ export class Stream {
   /**
    * Forgets what was handed out of partitions that others read now, or where they have read on: committing it
    * would take the group back.
+   * @param {string} topic
    * @param {{ partition: number, committed: number }[]} held
    */
-  #forget(held) {
+  #forget(topic, held) {
     const committed = new Map(held.map((part) => [Number(part.partition), Number(part.committed)]));
     for (const uncommitted of [this.#handed, this.#finished]) {
-      for (const [partition, offset] of uncommitted) {
-        if (offset <= (committed.get(partition) ?? Infinity)) uncommitted.delete(partition);
+      for (const [key, position] of uncommitted) {
+        if (position.topic === topic && position.offset <= (committed.get(position.partition) ?? Infinity)) uncommitted.delete(key);
       }
     }
   }
+}
+
+/** @param {{ topic: string, partition: number }} position */
+function keyOf({ topic, partition }) {
+  return `${topic}/${partition}`;
 }
 
 /**

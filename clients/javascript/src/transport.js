@@ -9,7 +9,8 @@ import { Bearer } from './credentials.js';
 import { MalformedAnswer, OutcomeUnknown, Unavailable, detailText, refusal } from './errors.js';
 import { CLUSTER_HEADER, Identity } from './identity.js';
 import { JSON_FORM } from './json.js';
-import { Backoff, RETRY, pause } from './retry.js';
+import { Backoff, RETRY, pause, unlessAborted } from './retry.js';
+import { EndUserTokens } from './tokens.js';
 
 /** @typedef {import('./errors.js').Problem} Problem */
 
@@ -23,6 +24,8 @@ import { Backoff, RETRY, pause } from './retry.js';
  * @property {typeof globalThis.fetch} fetch What makes requests.
  * @property {string} [token] Lets the program in where brokers ask who it is; if not given, what `PUBSUB_TOKEN` or the pod has.
  *   An empty one keeps the token that opens the Kubernetes API from being shown.
+ * @property {import('./tokens.js').TokenCallback} [endUserToken] Instead of `token`: gets tokens for an end user, with which the client can
+ *   only stream. It is called again before a token expires, and after a broker has rejected one.
  * @property {boolean} [tracing] Whether to create OpenTelemetry spans, if the application has registered a tracer provider (true).
  * @property {(line: string) => void} log Takes what a person should know; `console.warn` if not given.
  */
@@ -32,7 +35,7 @@ import { Backoff, RETRY, pause } from './retry.js';
  * @typedef {object} Request
  * @property {string} method
  * @property {string} path
- * @property {Record<string, string | number | boolean | undefined>} [query]
+ * @property {Record<string, string | string[] | number | boolean | undefined>} [query] An array repeats its parameter.
  * @property {unknown} [body] Sent as JSON; a text is JSON already.
  * @property {Record<string, string>} [headers]
  * @property {boolean} [once] Whether doing it twice is not the same as doing it once.
@@ -43,8 +46,8 @@ import { Backoff, RETRY, pause } from './retry.js';
  */
 
 /**
- * An answer of success. `response` is there for a stream, `text` for everything else.
- * @typedef {{ broker: string, text: string, response?: Response, retries: number, unknownTries: number }} Reply
+ * An answer of success. `response` is there for a stream, `text` for everything else. `token` is the end user's that was accepted.
+ * @typedef {{ broker: string, text: string, response?: Response, token?: string, retries: number, unknownTries: number }} Reply
  */
 
 /**
@@ -104,7 +107,8 @@ export class Transport {
   /**
    * @param {BrokerBook} book
    * @param {Settings} settings
-   * @param {{ learned?: Promise<void>, bearer?: Bearer, identity?: Identity, cooldown?: Cooldown }} [shared] By all transports of a client.
+   * @param {{ learned?: Promise<void>, bearer?: Bearer, identity?: Identity, cooldown?: Cooldown, tokens?: EndUserTokens }} [shared]
+ *   By all transports of a client.
    */
   constructor(book, settings, shared = {}) {
     this.book = book;
@@ -112,6 +116,9 @@ export class Transport {
     this.#bearer = shared.bearer ??= new Bearer(settings.token);
     this.#identity = shared.identity ??= new Identity(book.urls, settings.log);
     this.cooldown = shared.cooldown ??= new Cooldown();
+    if (settings.endUserToken) shared.tokens ??= new EndUserTokens(settings.endUserToken, settings.answerTimeoutMs);
+    /** Set if the client acts for an end user, who may not ask for the cluster's brokers or its id. */
+    this.tokens = shared.tokens;
     this.#shared = shared;
   }
 
@@ -125,6 +132,7 @@ export class Transport {
    * @returns {Promise<void>}
    */
   learn() {
+    if (this.tokens) return Promise.resolve();
     this.#shared.learned ??= this.#learnAll();
     return this.#shared.learned;
   }
@@ -244,9 +252,17 @@ export class Transport {
    * @param {Request} request
    * @param {string | undefined} body
    * @param {string} requestId
-   * @returns {Promise<Failure | { text: string, response?: Response }>}
+   * @returns {Promise<Failure | { text: string, response?: Response, token?: string }>}
    */
   async #attempt(broker, request, body, requestId) {
+    if (this.tokens) {
+      const { tokens } = this;
+      const attempt = () => this.#attemptAsEndUser(tokens, broker, request, body, requestId);
+      const first = await attempt();
+      // The rejected token may only have been too old, so a new one gets one chance.
+      return 'verdict' in first && first.problem?.status === 401 ? attempt() : first;
+    }
+
     const identity = this.#identity;
     const unusable = identity.needsCheck(broker, performance.now()) && (await this.#check(broker, request));
     if (unusable) return { verdict: 'again', what: unusable, skipped: !identity.given.includes(broker) };
@@ -255,6 +271,35 @@ export class Transport {
     if ('verdict' in result) return foreign ? { verdict: 'again', what: foreign } : result;
     if (!cluster) identity.trust(broker, performance.now(), false);
     if (identity.given.includes(broker)) identity.lacksHeader = !cluster;
+    return result;
+  }
+
+  /**
+   * Needs no check of the cluster id: only given addresses are used, and another cluster rejects the token.
+   * @param {EndUserTokens} tokens
+   * @param {string} broker
+   * @param {Request} request
+   * @param {string | undefined} body
+   * @param {string} requestId
+   * @returns {Promise<Failure | { text: string, response?: Response, token: string }>}
+   */
+  async #attemptAsEndUser(tokens, broker, request, body, requestId) {
+    let token;
+    try {
+      token = await tokens.get(request.signal);
+    } catch (error) {
+      request.signal?.throwIfAborted();
+
+      const what = `the endUserToken callback failed: ${error}`;
+      if (this.cooldown.isDue(['endUserToken'])) this.settings.log(`pubsub: ${what}`);
+      return { verdict: 'slow', what };
+    }
+
+    const headers = { ...request.headers, authorization: `Bearer ${token}` };
+    const result = await this.#exchange(broker, { ...request, headers }, body, requestId);
+    if (!('verdict' in result)) return { text: result.text, response: result.response, token };
+
+    if (result.problem?.status === 401) tokens.reject(token);
     return result;
   }
 
@@ -370,7 +415,7 @@ export class Transport {
    */
   #failure(broker, response, text) {
     const problem = problemOf(response, text);
-    if (problem.code === 'NOT_LEADER' && typeof problem.leader_api_base === 'string') {
+    if (problem.code === 'NOT_LEADER' && typeof problem.leader_api_base === 'string' && !this.tokens) {
       for (const url of this.book.learn([problem.leader_api_base])) this.book.prefer(url);
     }
     const withheld = problem.code === 'UNAUTHENTICATED' && this.#bearer.withheld(broker);
@@ -411,27 +456,11 @@ function foreignDetail(response, text) {
   return text.slice(0, FOREIGN_TEXT_MAX).trim() || `status ${response.status} with an empty body`;
 }
 
-/**
- * Waits for a part of an answer; rejects at once when the signal is aborted. That it was given to `fetch` is
- * not enough: Node forgets it if garbage is collected after the headers came.
- * @template T
- * @param {Promise<T>} part
- * @param {AbortSignal} signal
- * @returns {Promise<T>}
- */
-export function unlessAborted(part, signal) {
-  return new Promise((resolve, reject) => {
-    const aborted = () => reject(signal.reason);
-    if (signal.aborted) aborted();
-    signal.addEventListener('abort', aborted, { once: true });
-    part.then(resolve, reject).finally(() => signal.removeEventListener('abort', aborted));
-  });
-}
-
 /** @param {Request['query']} query */
 function queryOf(query) {
   const given = Object.entries(query ?? {}).filter(([, value]) => value !== undefined);
-  const text = new URLSearchParams(given.map(([name, value]) => [name, String(value)])).toString();
+  const pairs = given.flatMap(([name, values]) => [values].flat().map((value) => [name, String(value)]));
+  const text = new URLSearchParams(pairs).toString();
   return text === '' ? '' : `?${text}`;
 }
 

@@ -1,7 +1,7 @@
 // Single records of a topic that the workers of a group share: taking them, and saying what became of them.
 
 import { OutcomeUnknown, Refused, keepName } from './errors.js';
-import { MILLISECONDS, TEXT, WHOLE, checked, segment, shown } from './options.js';
+import { FLAG, MILLISECONDS, TEXT, WHOLE, checked, isSelector, segment, shown } from './options.js';
 import { fromTaken } from './records.js';
 
 /**
@@ -45,7 +45,7 @@ const RESULTS = { done: RECEIPTS, retry: RECEIPTS, dead: RECEIPTS, renew: RECEIP
 const VERDICT = { ...RESULTS, snooze: RECEIPTS, reason: TEXT, delayMs: DELAY, snoozeMs: DELAY };
 /** The longest wait that brokers take. @type {import('./options.js').Kind} */
 export const WAIT = [(value) => MILLISECONDS[0](value) && Number(value) <= 55_000, 'a number of milliseconds, at most 55000'];
-const TAKE = { maxRecords: WHOLE, waitMs: WAIT };
+const TAKE = { maxRecords: WHOLE, waitMs: WAIT, priority: FLAG };
 /** The causes of a blocked queue that are no fault. */
 const BLOCKING_SETTINGS = ['max_in_flight', 'rate_limit'];
 
@@ -188,7 +188,7 @@ function textOf(value) {
   }
 }
 
-/** The requests of who works on one topic for a group. */
+/** The requests of a group's worker, for one topic or for a selector. */
 export class Work {
   #consumer;
   /** How long a worker may be silent about the records that were taken last. */
@@ -200,6 +200,7 @@ export class Work {
     segment('group', group);
     this.transport = transport;
     this.topic = topic;
+    this.hasSelector = isSelector(topic);
     this.group = group;
     this.#consumer = consumer;
   }
@@ -209,29 +210,40 @@ export class Work {
     return new Work(this.transport.fork(), this.topic, this.group, this.#consumer);
   }
 
+  /** Returns the queue that reports the results of the records that were just taken from this topic. @param {string} topic */
+  queueOf(topic) {
+    if (!this.hasSelector) return this;
+
+    const queue = new Work(this.transport, topic, this.group, this.#consumer);
+    queue.ackWaitMs = this.ackWaitMs;
+    return queue;
+  }
+
   /**
-   * Waits for records, and says what became of former ones.
-   * @param {{ maxRecords?: number, waitMs?: number }} options
+   * Waits for records, and says what became of former ones. A request with a selector cannot carry results.
+   * @param {{ maxRecords?: number, waitMs?: number, priority?: boolean }} options
    * @param {Verdict} [said]
    * @param {number} [deadlineMs]
    * @returns {Promise<TakenRecord[]>}
    */
   async take(options, said = {}, deadlineMs = undefined) {
-    const { maxRecords = 1, waitMs = 15_000 } = checked('take', options, TAKE);
-    const body = { consumer_id: this.#consumer, max_records: maxRecords, timeout_ms: Math.round(waitMs), ...toWire(said) };
+    const { maxRecords = 1, waitMs = 15_000, priority } = checked('take', options, TAKE);
+    const selector = this.hasSelector ? { topic: undefined, topics: this.topic, priority: Boolean(priority) } : {};
+    const body = { ...selector, consumer_id: this.#consumer, max_records: maxRecords, timeout_ms: Math.round(waitMs), ...toWire(said) };
     // Before the wait, during which the broker may fail.
     await this.transport.learn();
     const asked = performance.now();
     const reply = await this.#ask('/take', body, { patienceMs: waitMs + ANSWER_SLACK_MS, deadlineMs });
-    const { records, refused = [], blocked, ack_wait_ms: ackWaitMs } = this.transport.parse(reply);
+    const { records, refused = [], warnings = [], blocked, ack_wait_ms: ackWaitMs } = this.transport.parse(reply);
     this.ackWaitMs = Number(ackWaitMs);
     this.sayExpired(refused);
     if (blocked) this.#logBlocked(blocked);
+    for (const warning of warnings) this.logRepeated(warning, warning);
     if (records.length === 0 && performance.now() - asked < waitMs / 2) {
       // A broker that is stopping lets go of its workers.
       await this.transport.passOver(reply.broker);
     }
-    return records.map((/** @type {any} */ record) => fromTaken(this.topic, record));
+    return records.map((/** @type {any} */ record) => fromTaken(record.topic ?? this.topic, record));
   }
 
   /**
@@ -240,6 +252,7 @@ export class Work {
    * @param {{ patienceMs?: number, deadlineMs?: number }} [limits]
    */
   async ack(said, limits) {
+    if (this.hasSelector) throw new TypeError(`ack needs the topic of the records, not the selector ${this.topic}: pass record.topic`);
     const body = toWire(said);
     const lists = [body.done, body.retry, body.dead, body.renew, body.back, body.snooze];
     if (!lists.some((receipts) => receipts?.length)) return;

@@ -4,7 +4,7 @@
 
 import { ABANDONED, HandlerCall } from './call.js';
 import { OutcomeUnknown, Unavailable, refusedWith } from './errors.js';
-import { MILLISECONDS, WHOLE, checked, shown } from './options.js';
+import { FLAG, MILLISECONDS, WHOLE, checked, shown } from './options.js';
 import { joined, left, madeUpName, unlessEnding } from './process.js';
 import { Renewals } from './renewals.js';
 import { pause } from './retry.js';
@@ -28,6 +28,7 @@ import { Release, WAIT, Work, failed, isRelease } from './work.js';
  * How a worker works.
  * @typedef {object} WorkOptions
  * @property {number} [concurrency] How many records are worked on at a time (1).
+ * @property {boolean} [priority] With a selector: takes from a later item only while no earlier one has a record. By default, topics take turns.
  * @property {number} [workTimeoutMs] Longest time for one record (an hour). Then `record.signal` is aborted, and after a further
  *   visibility timeout the attempt fails.
  * @property {number} [workMaxMs] The former name of `workTimeoutMs`.
@@ -46,6 +47,7 @@ const GRACE = [(value) => MILLISECONDS[0](value) && Number(value) <= 86_400_000,
 /** @type {Record<keyof WorkOptions, import('./options.js').Kind>} */
 const OPTIONS = {
   concurrency: COUNT,
+  priority: FLAG,
   workTimeoutMs: MILLISECONDS,
   workMaxMs: MILLISECONDS,
   waitMs: WAIT,
@@ -157,29 +159,51 @@ export class Worker {
     const work = this.#work.fork();
     /** @type {Verdict | undefined} */
     let said;
+    // The queue that `said` is about.
+    let queue = work;
     while (!this.#isStopping && !this.#options.signal?.aborted) {
-      const records = await this.#take(work, said);
+      const records = await this.#take(work, queue, said);
       if (!records) continue;
+
       said = undefined;
-      for (const record of records) said = await this.#handle(record, work);
+      for (const record of records) {
+        queue = work.queueOf(record.topic);
+        said = await this.#handle(record, queue);
+      }
     }
+    if (said) await this.#settle(queue, said);
+  }
+
+  /** Reports a result in a request of its own. @param {Work} queue @param {Verdict} said @param {number} [deadlineMs] */
+  async #settle(queue, said, deadlineMs) {
     try {
-      if (said) await report(work, said, (result) => work.ack(result));
+      await report(queue, said, (result) => queue.ack(result, { deadlineMs }));
     } catch (error) {
-      if (!refusedWith(error, ['RECEIPT_EXPIRED'])) throw error;
-      work.sayExpired(/** @type {string[]} */ (error.problem.refused ?? []));
+      if (refusedWith(error, ['RECEIPT_EXPIRED'])) return queue.sayExpired(/** @type {string[]} */ (error.problem.refused ?? []));
+
+      // Losing one of several topics does not stop the worker.
+      if (!this.#work.hasSelector || !refusedWith(error, ['TOPIC_NOT_FOUND', 'FORBIDDEN'])) throw error;
+      queue.say(`could not report the result of a record: ${error.message}`);
     }
   }
 
   /**
-   * Reports a result and takes the next record. Returns undefined during an outage: the result must be sent again.
+   * Reports a result and takes the next record; with a selector, does only one of the two. Returns undefined during an outage: the
+   * result must be sent again.
    * @param {Work} work
+   * @param {Work} queue
    * @param {Verdict | undefined} said
    */
-  async #take(work, said) {
+  async #take(work, queue, said) {
     const deadlineMs = this.#hasConnected ? RETRY_WINDOW_MS : undefined;
+    const { waitMs, priority } = this.#options;
     try {
-      const records = await report(work, said ?? {}, (result) => work.take({ waitMs: this.#options.waitMs }, result, deadlineMs));
+      if (said && work.hasSelector) {
+        await this.#settle(queue, said, deadlineMs);
+        return [];
+      }
+
+      const records = await report(work, said ?? {}, (result) => work.take({ waitMs, priority }, result, deadlineMs));
       [this.#hasConnected, this.#isDisconnected] = [true, false];
       return records;
     } catch (error) {
@@ -201,7 +225,9 @@ export class Worker {
     // The handler may change the record.
     const { receipt, partition, offset, attempt } = record;
     if (this.#isStopping) return { back: [receipt] };
-    this.#renewals.begin(receipt, work.ackWaitMs);
+    // A receipt is valid only in its topic.
+    const renewals = this.#work.hasSelector ? new Renewals(work) : this.#renewals;
+    renewals.begin(receipt, work.ackWaitMs);
     /** @type {Verdict} */
     let said = { done: [receipt] };
     let result;
@@ -219,7 +245,7 @@ export class Worker {
     }
     if (result === ABANDONED) work.say(`releasing unfinished ${name}: the worker is stopping`);
     if (result === ABANDONED || isGenerator(result)) said = { back: [receipt] };
-    const still = await this.#renewals.end(receipt, !said.done);
+    const still = await renewals.end(receipt, !said.done);
     if (isGenerator(result)) {
       // If this fails, the record is redelivered after its acknowledgement timeout.
       await work.ack(said).catch(() => {});

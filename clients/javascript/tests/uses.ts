@@ -28,6 +28,10 @@ export async function follow(): Promise<void> {
   }
 }
 
+const endUser = new Client('a:1', { endUserToken: () => client.admin.createToken('inbox', { subject: 'ann', keys: ['ann'] }) });
+export const inbox: Stream = endUser.stream('inbox', { key: 'ann', keyPrefix: ['team-7/'], filter: 'header:kind=order' });
+export const urgentFirst: Promise<void> = client.work('urgent,orders.*', 'packers', () => {}, { priority: true });
+
 const stop = new AbortController();
 export const worked: Promise<void> = client.work<Order>(
   'orders',

@@ -1,0 +1,165 @@
+// Selectors, filters and tokens for end users. Needs brokers of this version.
+
+import assert from 'node:assert/strict';
+import { randomUUID } from 'node:crypto';
+import { after, before, test } from 'node:test';
+import { Client, TakenOver } from 'pubsub-client';
+import { Cluster, eventually } from './cluster.js';
+
+const options = { timeout: 60_000 };
+const log = () => {};
+let cluster;
+let client;
+
+before(async () => {
+  cluster = await Cluster.start();
+  client = new Client(cluster.urls, { log });
+});
+after(() => cluster?.close());
+
+const unique = () => `t-${randomUUID()}`;
+
+/** Creates a topic with one partition, and publishes values that are also their own keys. */
+async function create(topic, ...values) {
+  await client.admin.createTopic(topic, { partitions: 1, rf: 3 });
+  await cluster.everywhere(topic, (described) => described.topic === topic);
+  await publish(topic, ...values);
+}
+
+async function publish(topic, ...values) {
+  for (const value of values) await client.producer(topic).publish(value, { key: value });
+}
+
+/** Returns the next records of a consumer or stream, as sorted pairs of the topic's last component and the value. */
+async function read(reader, count) {
+  const found = [];
+  for await (const { topic, value } of reader) {
+    if (found.push(`${topic.split('.').at(-1)} ${value}`) === count) break;
+  }
+  return found.sort();
+}
+
+for (const kind of ['consumer', 'stream']) {
+  test(`a ${kind} of a selector commits in each topic, and its successor continues there`, options, async () => {
+    const group = unique();
+    await create(`${group}.a`, 'one', 'two');
+    await create(`${group}.b`, 'three');
+
+    const first = client[kind](`${group}.*`, { group });
+    assert.deepEqual(await read(first, 3), ['a one', 'a two', 'b three']);
+    await first.commit();
+    await first.close();
+
+    await publish(`${group}.b`, 'four');
+    await create(`${group}.c`, 'five');
+    const second = client[kind](`${group}.*`, { group });
+    assert.deepEqual(await read(second, 2), ['b four', 'c five']);
+    await second.close();
+
+    // This fails while a membership is left.
+    await client.admin.deleteGroup(group);
+  });
+
+  test(`a ${kind} receives only the records that match its filter`, options, async () => {
+    const name = unique();
+    await create(`${name}.a`, 'ann', 'anna', 'team/1', 'bob', 'cy');
+
+    for (const topic of [`${name}.a`, `${name}.*`]) {
+      const reader = client[kind](topic, { key: ['ann', 'cy'], keyPrefix: 'team/' });
+      assert.deepEqual(await read(reader, 3), ['a ann', 'a cy', 'a team/1']);
+      await reader.close();
+    }
+    assert.throws(() => client[kind](name, { key: [] }), /one or more/);
+    assert.throws(() => client[kind](name, { key: 'ann', group: 'g' }), /cannot be combined/);
+  });
+}
+
+test('a consumer of a selector stops when another one takes its name', options, async () => {
+  const group = unique();
+  await create(`${group}.a`, 'one');
+  const [old, successor] = [1, 2].map(() => client.consumer(`${group}.*`, { group, consumer: 'same' }));
+
+  assert.deepEqual(await read(old, 1), ['a one']);
+  assert.deepEqual(await read(successor, 1), ['a one']);
+  await assert.rejects(old.poll(), TakenOver);
+  await Promise.all([old.close(), successor.close()]);
+});
+
+test('a worker with priorities drains the earlier topic first, and acknowledges in each', options, async () => {
+  const group = unique();
+  const topics = [`${group}.urgent`, `${group}.bulk`];
+  await create(topics[1], 'b1', 'b2');
+  await create(topics[0], 'u1', 'u2');
+  await client.admin.alterGroup(group, topics.join(), { max_attempts: 3 });
+
+  const stop = new AbortController();
+  const handled = [];
+  const handle = ({ topic, value }) => handled.push([topics.indexOf(topic), value]) === 4 && stop.abort();
+  await client.work(topics.join(), group, handle, { priority: true, signal: stop.signal });
+
+  assert.deepEqual(handled, [[0, 'u1'], [0, 'u2'], [1, 'b1'], [1, 'b2']]);
+  for (const topic of topics) assert.equal((await client.admin.lag(group, topic)).lag, 0);
+});
+
+test('the list of jobs shows which were cancelled in flight', options, async () => {
+  const topic = unique();
+  await create(topic, 'one');
+  const taken = await client.take(`${topic}*`, topic);
+  await client.admin.cancelJobs(topic, topic, taken);
+
+  const listed = [];
+  for await (const { offset, cancelled } of client.admin.jobs(topic, topic)) listed.push([offset, cancelled]);
+  assert.deepEqual(listed, [[0, true]]);
+});
+
+for (const [when, ttlMs, pass] of [
+  ['before it expires', 3_600_000, ({ token }) => ({ token, ttl_ms: 1_500 })],
+  ['after a broker has rejected it', 1_000, ({ token }) => token],
+]) {
+  test(`an end user's stream renews its token ${when}, although the backend fails once`, options, async () => {
+    const topic = `${unique()}.a`;
+    await create(topic, 'ann/1', 'bob/1');
+
+    let calls = 0;
+    const endUserToken = async () => {
+      calls += 1;
+      if (calls === 2) throw new Error('the backend is down');
+      return pass(await client.admin.createToken(topic, { subject: 'ann', key_prefixes: ['ann/'], ttl_ms: ttlMs }));
+    };
+    const [paths, tokens] = [new Set(), new Set()];
+    const recording = (url, init) => {
+      paths.add(new URL(url).pathname);
+      tokens.add(init.headers.authorization);
+      return fetch(url, init);
+    };
+    const stream = new Client(cluster.urls, { endUserToken, fetch: recording, log }).stream(topic);
+
+    try {
+      const received = read(stream, 2);
+      await eventually('a second token is used', () => tokens.size > 1);
+      await publish(topic, 'bob/2', 'ann/2');
+      assert.deepEqual(await received, ['a ann/1', 'a ann/2']);
+      assert.deepEqual([...paths], [`/topics/${topic}/stream`]);
+    } finally {
+      await stream.close();
+    }
+  });
+}
+
+test('readers of a selector continue at another broker, and read a later topic from its start', options, async () => {
+  const name = unique();
+  await create(`${name}.a`, 'old');
+  const consumer = client.consumer(`${name}.*`, { start: 'latest', waitMs: 100 });
+  const stream = client.stream(`${name}.*`);
+  assert.deepEqual(await consumer.poll(), []);
+  assert.deepEqual(await read(stream, 1), ['a old']);
+
+  await publish(`${name}.a`, 'new');
+  await create(`${name}.b`, 'later');
+  await cluster.kill(cluster.idOf(stream.broker));
+
+  for (const reader of [consumer, stream]) {
+    assert.deepEqual(await read(reader, 2), ['a new', 'b later']);
+    await reader.close();
+  }
+});
