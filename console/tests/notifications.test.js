@@ -1,0 +1,158 @@
+// The application in examples/notifications, whose page reads from brokers of another origin with tokens for end users.
+
+import assert from 'node:assert/strict';
+import { spawn } from 'node:child_process';
+import { createHash, randomBytes } from 'node:crypto';
+import { once } from 'node:events';
+import { after, before, test } from 'node:test';
+import { pathToFileURL } from 'node:url';
+import { chromium } from 'playwright-core';
+
+const ROOT = process.env.PUBSUB_ROOT;
+const { Cluster, eventually, freePort } = await import(pathToFileURL(`${ROOT}/clients/javascript/tests/cluster.js`).href);
+
+const QUIET = ['--disable-gpu', '--disable-quic', '--no-first-run', '--disable-background-networking', '--disable-component-update', '--disable-sync'];
+const BACKEND_TOKEN = `pst_${randomBytes(32).toString('hex')}`;
+const TOKEN_TTL_MS = 4_000;
+const port = await freePort();
+const origin = `http://127.0.0.1:${port}`;
+
+/** @type {import('playwright-core').Browser} */
+let browser;
+/** @type {any} */
+let cluster;
+/** @type {import('node:child_process').ChildProcess | undefined} */
+let backend;
+
+before(async () => {
+  browser = await chromium.launch({ executablePath: process.env.CHROMIUM, args: QUIET });
+  cluster = await Cluster.start(3, { PUBSUB_AUTH: 'on', PUBSUB_CORS_ORIGINS: origin });
+
+  const sha256 = createHash('sha256').update(BACKEND_TOKEN).digest('hex');
+  await awaitTopic();
+  await administer('PUT', 'grants/backend', { tokens: [{ sha256 }], topics: ['notifications'], allow: ['publish', 'read'] });
+  for (const url of cluster.urls) {
+    const headers = { authorization: `Bearer ${BACKEND_TOKEN}` };
+    await eventually(`${url} knows the grant`, async () => (await fetch(`${url}/admin/topics/notifications`, { headers })).ok);
+  }
+
+  const env = { PUBSUB_BROKERS: cluster.urls.join(), PUBSUB_TOKEN: BACKEND_TOKEN, PORT: String(port), TOKEN_TTL_MS: String(TOKEN_TTL_MS) };
+  const child = spawn(process.execPath, [`${ROOT}/examples/notifications/server.mjs`], { env, stdio: ['ignore', 'pipe', 'inherit'] });
+  backend = child;
+  await once(child.stdout, 'data', { signal: AbortSignal.timeout(30_000) });
+});
+after(async () => {
+  await browser?.close();
+  backend?.kill();
+  await cluster?.close();
+});
+
+/** @param {string} method @param {string} path @param {object} body */
+async function administer(method, path, body) {
+  const headers = { authorization: `Bearer ${cluster.ticket()}`, 'content-type': 'application/json' };
+  const response = await fetch(`${cluster.url(1)}/admin/${path}`, { method, headers, body: JSON.stringify(body) });
+  const text = await response.text();
+  assert.ok(response.ok, text);
+  return JSON.parse(text);
+}
+
+/** Creates the topic if it is missing, and waits until all its replicas are in sync, so that any broker may fail. */
+function awaitTopic() {
+  const topic = { name: 'notifications', partitions: 3, replication_factor: 3 };
+  return eventually('the topic is ready', async () => (await administer('POST', 'topics?wait=ready', topic)).ready);
+}
+
+/** Opens the page for a user, and records its requests to brokers. @param {string} name */
+async function logIn(name) {
+  const page = await browser.newPage();
+  const user = {
+    name,
+    page,
+    /** What the page must show. @type {string[]} */
+    expected: [],
+    /** @type {Set<string>} */
+    paths: new Set(),
+    /** The tokens with which streams were opened. @type {Set<string>} */
+    tokens: new Set(),
+    /** The broker of the latest stream. */
+    broker: '',
+    /** @type {string[]} */
+    errors: [],
+  };
+
+  page.on('pageerror', (error) => user.errors.push(error.message));
+  page.on('request', (request) => {
+    const url = new URL(request.url());
+    if (cluster.urls.includes(url.origin)) user.paths.add(url.pathname);
+  });
+  page.on('response', (response) => {
+    const { authorization } = response.request().headers();
+    if (!response.ok() || !authorization) return;
+    user.tokens.add(authorization);
+    user.broker = new URL(response.url()).origin;
+  });
+
+  await page.goto(origin);
+  await page.getByRole('button', { name: `Log in as ${name}` }).click();
+  await eventually(`${name} has a stream`, () => user.broker);
+  return user;
+}
+
+test('two users see only their own notifications, once and in order, across a token renewal and a killed broker', { timeout: 180_000 }, async () => {
+  const users = [await logIn('ann'), await logIn('bob')];
+  const [ann, bob] = users;
+  const { session } = await (await fetch(`${origin}/login?user=ann`, { method: 'POST' })).json();
+
+  /** Sends notifications to both users until a condition holds. @param {string} what @param {() => boolean} condition */
+  const sendUntil = (what, condition) =>
+    eventually(what, async () => {
+      const isMet = condition();
+      for (const { name, expected } of users) {
+        const text = `${expected.length} for ${name}`;
+        const response = await fetch(`${origin}/notify?${new URLSearchParams({ to: name, text })}`, { method: 'POST', headers: { 'x-session': session } });
+        assert.ok(response.ok, await response.text());
+        expected.push(`ann: ${text}`);
+      }
+      return isMet;
+    });
+
+  const assertShown = async () => {
+    for (const { page, expected } of users) {
+      const items = page.locator('#inbox li');
+      await items.getByText(String(expected.at(-1)), { exact: true }).first().waitFor({ timeout: 30_000 });
+      assert.deepEqual(await items.allTextContents(), expected);
+    }
+  };
+
+  await bob.page.getByLabel('Text').fill('<b>hello</b>');
+  await bob.page.getByRole('button', { name: 'Send' }).click();
+  await ann.page.locator('#inbox li').waitFor();
+  ann.expected.push('bob: <b>hello</b>');
+
+  const tokenCounts = users.map(({ tokens }) => tokens.size);
+  await sendUntil('both streams have a new token', () => users.every(({ tokens }, index) => tokens.size > tokenCounts[index]));
+  await assertShown();
+
+  // Each page chooses its broker at random. If they share one, one kill covers both.
+  let remaining = users;
+  while (remaining.length > 0) {
+    const { broker } = remaining[0];
+    const served = users.filter((user) => user.broker === broker);
+    remaining = remaining.filter((user) => !served.includes(user));
+
+    const hasMoved = () => served.every((user) => user.broker !== broker);
+    await Promise.all([sendUntil('the streams have moved', hasMoved), cluster.kill(cluster.idOf(broker))]);
+    await assertShown();
+
+    if (remaining.length > 0) {
+      await cluster.heal();
+      await awaitTopic();
+    }
+  }
+
+  for (const { name, page, paths, errors } of users) {
+    assert.deepEqual([...paths], ['/topics/notifications/stream']);
+    assert.deepEqual(errors, []);
+    assert.equal(await page.getByRole('status').textContent(), `Logged in as ${name}`);
+  }
+});
