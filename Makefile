@@ -2,7 +2,7 @@
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help operator clients kafka kafka-differential kafka-record kafka-applications kafka-chaos kafka-clients kafka-suite acceptance redrive-test upgrade-test client-compatibility console example examples-test fuzz run setup test test-all check-macos lint fmt docs unit sim model model-test process chart helm damage chaos fault-matrix soak-busy-cpu soak-slow-syncs bench bench-peers bench-fanout bench-soak bench-dedup readers idle-partitions catch-up noisy-tenant slow-readers storage-scale key-lookup image dist install-test kind-up kind-test kind-down clean
+.PHONY: help operator clients kafka kafka-differential kafka-record kafka-applications kafka-chaos kafka-clients kafka-suite acceptance redrive-test upgrade-test client-compatibility console example example-notifications examples-test fuzz run setup test test-all check-macos lint fmt docs unit sim model model-test process chart helm damage chaos fault-matrix soak-busy-cpu soak-slow-syncs bench bench-peers bench-fanout bench-soak bench-dedup readers idle-partitions catch-up noisy-tenant slow-readers storage-scale key-lookup image dist install-test kind-up kind-test kind-down clean
 
 # Shared by all checkouts of a machine, so that a fresh clone builds fast.
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/pubsub/target
@@ -221,6 +221,10 @@ install-test: setup ## Install the program and both clients from built packages 
 
 example: setup ## Run the order pipeline of examples/orders on a temporary cluster
 	@scripts/examples.sh run
+
+example-notifications: setup ## Run the web application of examples/notifications on a temporary cluster
+	$(if $(PUBSUB_PROGRAM),,cargo build --profile quick -p pubsub-cli)
+	@PUBSUB_PROGRAM=$(or $(PUBSUB_PROGRAM),$(CARGO_TARGET_DIR)/quick/pubsub) examples/notifications/run.sh
 
 docs: ## Build the API documentation
 	cargo doc --workspace --no-deps

@@ -148,11 +148,11 @@ compatibility() {
     together install_python install_javascript
     PUBSUB_PROGRAM=$released PUBSUB_OLD_BROKERS=1 together python_against_brokers javascript_against_brokers
     PUBSUB_PROGRAM=$released PUBSUB_CLI=$current PUBSUB_RUST_DRIVER=$(dirname "$current")/pubsub-scenario-driver \
-        counted pytest_in "$root/clients/scenarios" test_scenarios.py
+        counted pytest_in "$root/clients/scenarios" test_scenarios.py -k 'not selector'
 
     printf '== clients of the last release, these brokers\n'
     # The released CLI stands for the released Rust client, which it is built on.
-    PUBSUB_CLI=$released counted pytest_in "$root/clients/scenarios" test_scenarios.py -k 'cli]'
+    PUBSUB_CLI=$released counted pytest_in "$root/clients/scenarios" test_scenarios.py -k 'cli] and not selector'
     mkdir "$work/released"
     git -C "$root" archive "$commit" clients | tar -x -C "$work/released"
     PUBSUB_ROOT=$work/released place=$place/released

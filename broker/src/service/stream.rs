@@ -160,6 +160,11 @@ impl Follower {
 
         let changes = follower.join().await?;
         follower.begin().await;
+
+        // From now on, joining a new topic must not take the name back from a newer instance.
+        if follower.is_member() {
+            follower.wanted.who.member_epoch.get_or_insert_default();
+        }
         Ok((follower, changes))
     }
 

@@ -2,6 +2,7 @@
 //!
 //! Usage: `pubsub-scenario-driver publish|publish-once|consume|work BROKERS TOPIC
 //! [GROUP]`. `DEADLINE_MS` sets the retry deadline, and `GRACE_MS` the grace period of a worker.
+//! With `PRIORITY`, a worker takes from the items of a selector in their order.
 
 #![allow(clippy::print_stdout, reason = "the scenarios read its output")]
 
@@ -9,6 +10,7 @@ use anyhow::{Context, bail};
 use pubsub_client::Client;
 use pubsub_client::brokers::parse_list;
 use pubsub_client::consumer::{Consumer, ConsumerConfig};
+use pubsub_client::filter::Filter;
 use pubsub_client::producer::{ProducerConfig, PublishError};
 use pubsub_client::record::NewRecord;
 use pubsub_client::transport::TransportConfig;
@@ -33,6 +35,7 @@ async fn main() -> anyhow::Result<()> {
     match (mode.as_str(), rest) {
         ("publish", _) => publish(&client, topic, true).await,
         ("publish-once", _) => publish(&client, topic, false).await,
+        ("consume", [group]) if topic.contains('*') => consume_topics(&client, topic, group).await,
         ("consume", [group]) => consume(&client, topic, group).await,
         ("work", [group]) => work(&client, topic, group).await,
         _ => bail!("unknown mode {mode}, or no group"),
@@ -110,11 +113,32 @@ async fn print_records(
     }
 }
 
+async fn consume_topics(client: &Client, selector: &str, group: &str) -> anyhow::Result<()> {
+    let mut terminated = signal(SignalKind::terminate())?;
+    let config = ConsumerConfig::worker(selector, group);
+    let mut consumer = client.topics_consumer(config, Filter::default()).await?;
+
+    loop {
+        let polled = tokio::select! {
+            polled = consumer.poll() => polled?,
+            _ = terminated.recv() => break,
+        };
+        for selected in &polled.records {
+            println!("{}\t{}", selected.topic, text(&selected.record)?);
+        }
+        consumer.commit().await?;
+    }
+    Ok(consumer.leave().await?)
+}
+
 async fn work(client: &Client, topic: &str, group: &str) -> anyhow::Result<()> {
     let mut terminated = signal(SignalKind::terminate())?;
     let mut worker = client.worker(WorkConfig::new(topic, group))?;
     if let Some(period) = duration("GRACE_MS")? {
         worker = worker.with_grace_period(period);
+    }
+    if std::env::var_os("PRIORITY").is_some() {
+        worker = worker.with_priority();
     }
     Ok(worker.run(terminated.recv(), handle).await?)
 }

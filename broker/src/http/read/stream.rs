@@ -108,8 +108,8 @@ async fn open_topic(app: &App, name: &str, call: Call) -> ServiceResult<Response
 
 /// Streams the records of several topics.
 ///
-/// The events are those of `GET /topics/{topic}/stream`. Each `record` event also names its `topic`, and each
-/// topic has its own `control` and `rebalance` events. A topic that starts to match later is read from its
+/// The events are those of `GET /topics/{topic}/stream`. Each `record` event also has `topic` and `topic_id`,
+/// and each topic has its own `control` and `rebalance` events. A topic that starts to match later is read from its
 /// first record. Event ids are opaque. Without `group_id` or `consumer_id`, the topics may have 128 partitions.
 #[utoipa::path(
     get, path = "/stream", tag = "read",
@@ -119,6 +119,7 @@ async fn open_topic(app: &App, name: &str, call: Call) -> ServiceResult<Response
         ("group_id" = Option<String>, Query, description = "Read as a member of this consumer group"),
         ("consumer_id" = Option<String>, Query, description = "The consumer's name; required with a group"),
         ("instance" = Option<String>, Query, description = "As for one topic"),
+        ("member_epoch" = Option<u64>, Query, minimum = 0, description = "As for one topic; the value of any topic will do"),
         ("from" = Option<String>, Query, description = "Where to start in the topics that match at the first \
             subscription: `earliest` (default), `latest`, `timestamp:<ms since 1970>`, or an RFC 3339 time"),
         ("commit" = Option<String>, Query, description = "As for one topic"),

@@ -156,10 +156,12 @@ fn record(
     write_object(out);
 
     if lanes.has_selector() {
-        // Reopen the object, to add one more field.
+        // Reopen the object, to add the topic.
         out.pop();
         out.extend_from_slice(b",\"topic\":");
         write_value(out, lanes[lane].topic.name.as_str());
+        out.extend_from_slice(b",\"topic_id\":");
+        write_value(out, lanes[lane].topic.id);
         out.push(b'}');
     }
     out.extend_from_slice(b"\n\n");
