@@ -103,4 +103,7 @@ pub enum Invariant {
     V2,
     /// Discovery and gossip never change a persisted decision.
     D1,
+    /// A subscriber of a shared tail takes every matching record from its start on, once and in
+    /// order, or learns that it is behind.
+    F1,
 }

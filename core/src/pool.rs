@@ -8,6 +8,10 @@
 use crate::wire::tenants::Tenant;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The share of streams and their tails for a tenant without `pool_percent`. Unlike other pools,
+/// these need no opt-in, because the share exceeds what earlier releases allowed in total.
+pub const STREAMS_PERCENT_DEFAULT: u64 = 80;
+
 /// A pool whose usage brokers report as a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pool {

@@ -4,11 +4,13 @@
 mod feed;
 
 use crate::service::Service;
+use crate::service::context::Context;
 use crate::service::fetch::is_beyond;
 use crate::service::topics::Topic;
 use pubsub_core::Mono;
 use pubsub_core::filter::Filter;
 use pubsub_core::ids::{Offset, TopicId};
+use pubsub_core::pool::{self, STREAMS_PERCENT_DEFAULT};
 use pubsub_core::record::Record;
 use pubsub_core::tail::{Behind, Entry, SubscriberId, Tail};
 use std::collections::HashMap;
@@ -22,6 +24,8 @@ use tokio::time::Instant;
 const BYTES_MAX: usize = 32 << 20;
 /// The maximum number of tails. Streams of further topics read from the log themselves.
 const TAILS_MAX: usize = 1_024;
+/// What each offset that an end user's stream passes over in a tail adds to its scanned bytes.
+const SCANNED_BYTES_PER_OFFSET: usize = 64;
 
 /// Appends a record of a partition as subscribers receive it. Returns its size for the read quota.
 pub(crate) type Encode = fn(&mut Vec<u8>, u32, &Record<'_>) -> usize;
@@ -40,6 +44,8 @@ pub(super) struct Tails {
 /// One tail, which its task and its subscribers share.
 struct Shared {
     key: Key,
+    /// The tenant toward whose share of the tails this one counts.
+    tenant: Option<String>,
     encode: Encode,
     started: Instant,
     state: Mutex<State>,
@@ -64,6 +70,7 @@ pub(crate) struct TailUsage {
 
 /// A stream's request to follow one topic.
 pub(super) struct Joining<'a> {
+    pub(super) cx: &'a Context,
     pub(super) topic: &'a Topic,
     /// The only partition that the stream reads, if it does not read all.
     pub(super) only: Option<u32>,
@@ -148,16 +155,22 @@ impl Service {
         let starts = joining.starts.as_ref()?;
         let key = (joining.topic.id, joining.only);
 
+        let tenant = self.charged_tenant(joining.cx, joining.topic.name.as_str());
+        let percent = tenant.as_deref().map(|name| self.pool_percent(name));
+        let percent = percent.map(|percent| percent.unwrap_or(STREAMS_PERCENT_DEFAULT));
+
         let mut running = self.tails.running();
         if let Some(shared) = running.get(&key) {
             return self.subscribe(shared, joining);
         }
-        if running.len() >= TAILS_MAX {
+        let own = || running.values().filter(|it| it.tenant == tenant).count();
+        if !pool::admits(TAILS_MAX, running.len(), percent, own) {
             return None;
         }
 
         let shared = Arc::new(Shared {
             key,
+            tenant,
             encode: joining.encode,
             started: Instant::now(),
             state: Mutex::new(State {
@@ -193,11 +206,16 @@ impl Service {
         })?;
 
         self.tails.subscribers.fetch_add(1, Ordering::Relaxed);
-        Some(Subscription {
+        let subscription = Subscription {
             service: self.clone(),
             shared: Arc::clone(shared),
             id,
-        })
+        };
+
+        let mut backlog = 0;
+        subscription.progress(|_, left| backlog += left.count());
+        self.charge_scan(joining.cx, backlog * SCANNED_BYTES_PER_OFFSET);
+        Some(subscription)
     }
 
     /// Returns the log starts that this broker's replicas know. The tail's task learns of a purge

@@ -16,6 +16,7 @@ mod records;
 mod run;
 mod settings;
 mod state;
+mod subscriptions;
 mod tenants;
 mod transactions;
 
@@ -85,11 +86,16 @@ async fn the_cluster_behaves_like_the_model() {
         "no seed reaches {missed:?}"
     );
 
-    if let Err((count, error)) = Run::all(&caller, &jobs::script()).await {
-        assert!(
-            error.is::<Undecided>(),
-            "the script failed at operation {count}: {error:#}"
-        );
+    for (name, script) in [
+        ("jobs", jobs::script()),
+        ("subscriptions", subscriptions::script()),
+    ] {
+        if let Err((count, error)) = Run::all(&caller, &script).await {
+            assert!(
+                error.is::<Undecided>(),
+                "the script of {name} failed at operation {count}: {error:#}"
+            );
+        }
     }
 }
 

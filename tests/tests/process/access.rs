@@ -11,6 +11,7 @@ mod redrive;
 mod retention;
 mod selected_polls;
 mod selectors;
+mod streams;
 
 use pubsub_client::Client;
 use pubsub_client::peer_auth::PeerSecret;

@@ -131,6 +131,24 @@ const SHOWN_ELSEWHERE_OF: &[(&str, ProblemCode, &str, &str)] = &[
         "of_two_consumers_with_one_name_the_later_one_reads_and_the_former_stops_for_good",
     ),
     (
+        "GET /stream",
+        ProblemCode::GroupBusy,
+        "core/src/group/membership/tests.rs",
+        "a_group_that_does_not_fit_one_record_takes_no_more_members",
+    ),
+    (
+        "GET /stream",
+        ProblemCode::MemberFenced,
+        "tests/tests/process/conformance.rs",
+        "of_two_consumers_with_one_name_the_later_one_reads_and_the_former_stops_for_good",
+    ),
+    (
+        "GET /stream",
+        ProblemCode::Unsupported,
+        "tests/tests/process/stream_tails.rs",
+        "below_the_feature_level_only_a_stream_that_stores_its_selector_is_refused",
+    ),
+    (
         "POST /admin/topics",
         ProblemCode::Conflict,
         "core/src/control/policy.rs",
@@ -559,6 +577,16 @@ impl World {
                     &format!("/topics/{topic}/{path}?partition=0&from=1797646553000"),
                 ),
             ]);
+        }
+        for (expected, query) in [
+            ("CONSUMER_REQUIRED", "topics=a.*&group_id=g"),
+            ("TOPIC_NOT_FOUND", "topics=no-such-topic,a.*"),
+            ("VALIDATION_FAILED", "topics=a.*&from=3"),
+            ("VALIDATION_FAILED", "topics=a.*&last_event_id=0:4"),
+            ("VALIDATION_FAILED", "topics=a.*&consumer_id=c&key=k"),
+            ("VALIDATION_FAILED", "from=latest"),
+        ] {
+            cases.push(case("GET /stream", expected, &format!("/stream?{query}")));
         }
         let poll = "GET /poll";
         cases.extend([
@@ -1784,18 +1812,19 @@ async fn everything_described_is_shown() {
         let (operation, what) = check(case, &ask(case).await, &operations);
         shown.entry(operation).or_default().insert(what);
     }
-    let stream = Http::new()
-        .open(
-            &world.url(&format!("/topics/{}/stream", world.topic.name)),
-            "*/*",
-        )
-        .await
-        .unwrap();
-    assert_eq!(stream.status(), 200);
-    shown
-        .entry("GET /topics/{topic}/stream".to_owned())
-        .or_default()
-        .insert("200".to_owned());
+    let topic = &world.topic.name;
+    for (operation, path) in [
+        (
+            "GET /topics/{topic}/stream",
+            format!("/topics/{topic}/stream"),
+        ),
+        ("GET /stream", format!("/stream?topics={topic}*")),
+    ] {
+        let stream = Http::new().open(&world.url(&path), "*/*").await.unwrap();
+        assert_eq!(stream.status(), 200);
+        let seen = shown.entry(operation.to_owned()).or_default();
+        seen.insert("200".to_owned());
+    }
     let mut missing = vec![];
     for operation in &operations {
         let seen = shown.remove(&operation.name).unwrap_or_default();
@@ -2098,6 +2127,7 @@ async fn a_broker_without_a_cluster_refuses_everything_for_certain() {
             .iter()
             .filter(takes)
             .map(|(name, value)| format!("{name}={value}"))
+            .chain((path == "/stream").then(|| "topics=t".to_owned()))
             .collect();
         let url = format!("{}{path}?{}", lonely.url(1), given.join("&"));
         let content = good_body(operation);

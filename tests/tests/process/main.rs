@@ -49,6 +49,7 @@ mod released;
 mod resilience;
 mod retention;
 mod storage;
+mod stream_tails;
 mod streams;
 mod tls;
 mod transaction_admin;

@@ -2,6 +2,7 @@
 
 mod clients;
 mod filters;
+mod streams;
 
 use anyhow::ensure;
 use pubsub_tests::cluster::await_condition::eventually;

@@ -18,8 +18,6 @@ const STALLED: Duration = Duration::from_millis(STALLED_MS_MAX as u64);
 /// How often a stream records that it is being read, and how often a full broker looks for stalled
 /// streams. Both take the lock that all streams share.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// The share of a tenant without the quota `pool_percent`.
-const TENANT_PERCENT_DEFAULT: u64 = 80;
 /// The maximum number of slots for one end user, who may have several tabs and devices.
 const END_USER_SLOTS_MAX: usize = 32;
 
@@ -173,7 +171,7 @@ impl Slots {
         }
 
         if let Some(name) = &holder.tenant {
-            let percent = holder.percent.unwrap_or(TENANT_PERCENT_DEFAULT);
+            let percent = holder.percent.unwrap_or(pool::STREAMS_PERCENT_DEFAULT);
             let own = || open.used_by_tenant.get(name).copied().unwrap_or_default();
             if !pool::admits(most, open.used, Some(percent), own) {
                 return Some(format!(

@@ -80,6 +80,11 @@ impl Follower {
         if !self.can_use_tails()
             || Instant::now() < self.subscribe_at
             || !self.lanes.iter().all(is_placed)
+            || self
+                .service
+                .admit_scan(&self.cx, Instant::now())
+                .await
+                .is_err()
         {
             return false;
         }
@@ -89,6 +94,7 @@ impl Follower {
         let mut subscriptions = Vec::with_capacity(self.lanes.len());
         for lane in self.lanes.iter() {
             let joining = Joining {
+                cx: &self.cx,
                 topic: &lane.topic,
                 only: self.wanted.only,
                 positions: lane.positions(),

@@ -82,10 +82,11 @@ impl Selected {
             }
         }
 
-        let partitions = match commits {
-            _ if self.first_topics.contains(&topic.id) => topic.partitions(),
-            Commits::Never => known_partitions,
-            Commits::Auto | Commits::Manual => 0,
+        // `from` applies to this many partitions, and the others are read from their start.
+        let partitions = match (self.first_topics.contains(&topic.id), commits) {
+            (true, _) if known_partitions == 0 => topic.partitions(),
+            (true, _) | (false, Commits::Never) => known_partitions,
+            (false, Commits::Auto | Commits::Manual) => 0,
         };
         let stream = Stream::new(topic.id, partitions, commits, last_received);
         Lane::new(topic, stream)

@@ -11,7 +11,7 @@ use pubsub_core::access::GrantSpecs;
 use pubsub_core::ids::{LeaderEpoch, Offset, TopicPartition};
 use pubsub_core::tail::Entry;
 use std::collections::BTreeMap;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -44,7 +44,8 @@ pub(super) async fn run(service: Service, shared: Arc<Shared>, topic: Topic) {
 
     while feed.is_needed() {
         match feed.read().await {
-            Ok(()) => {}
+            Ok(ControlFlow::Continue(())) => {}
+            Ok(ControlFlow::Break(())) => break,
             Err(error) if error.is_transient() => tokio::time::sleep(RETRY_PAUSE).await,
             Err(error) => {
                 tracing::debug!(topic = %feed.topic.name, %error, "a shared tail could not be read");
@@ -84,15 +85,21 @@ impl Feed {
             && self.shared.state().tail.subscribers() > 0
     }
 
-    async fn read(&mut self) -> ServiceResult<()> {
+    async fn read(&mut self) -> ServiceResult<ControlFlow<()>> {
         let until = Instant::now() + READ_WAIT;
         let reading = reading(&self.service, &self.topic);
         let filled = reading.pages(self.cursors(), until).await?;
 
         for (cursor, page) in &filled.pages {
+            // A partition that was unavailable when the tail started can turn out to have a long
+            // backlog. Streams at its end must not wait for that.
+            let backlog = page.readable_end.saturating_sub(page.from);
+            if backlog > REWIND_OFFSETS_MAX && !self.epochs.contains_key(&page.partition) {
+                return Ok(ControlFlow::Break(()));
+            }
             self.append(*cursor, page);
         }
-        Ok(())
+        Ok(ControlFlow::Continue(()))
     }
 
     fn append(&mut self, cursor: Cursor, page: &Page) {

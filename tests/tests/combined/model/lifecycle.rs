@@ -142,6 +142,7 @@ impl Run {
     ) -> Result<()> {
         self.delete(topic, protocol).await?;
         self.delayed.take_if(|(target, ..)| *target == topic);
+        self.followers.forget(topic);
         let model = &mut self.topics[topic];
         model.queues.iter_mut().for_each(Queue::clear);
         *model = Topic {

@@ -108,6 +108,15 @@ pub(super) enum Action {
         pick: usize,
     },
     Poll,
+    /// Reads and streams the topic with filters, and with a token for an end user.
+    ReadFiltered,
+    /// Continues the polls and streams of a pattern that matches both topics.
+    FollowSelector,
+    /// Takes jobs from a selector that matches both topics.
+    TakeSelected {
+        queue: usize,
+        priority: bool,
+    },
     /// Joins the consumer group, commits and leaves.
     Join {
         membership: Membership,

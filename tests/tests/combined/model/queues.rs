@@ -25,10 +25,24 @@ impl Run {
         queue: usize,
         max_records: u32,
     ) -> Result<()> {
-        let must_deliver = self.topics[topic].must_deliver(queue);
-        let fields =
-            json!({"max_records": max_records, "timeout_ms": if must_deliver { 1_000 } else { 0 }});
-        let content = self.caller.content(&self.of_queue(topic, queue, fields));
+        let source = json!({"topic": self.topics[topic].name});
+        self.take_from(source, &[topic], queue, max_records).await
+    }
+
+    /// Takes jobs from what `body` names. They must belong to one of `topics`.
+    pub(super) async fn take_from(
+        &mut self,
+        mut body: Value,
+        topics: &[usize],
+        queue: usize,
+        max_records: u32,
+    ) -> Result<()> {
+        let must_deliver = topics.iter().any(|it| self.topics[*it].must_deliver(queue));
+        body["group_id"] = json!(self.topics[topics[0]].queues[queue].group);
+        body["max_records"] = json!(max_records);
+        body["timeout_ms"] = json!(if must_deliver { 1_000 } else { 0 });
+
+        let content = self.caller.content(&body);
         let response = until("an available job is delivered", async || {
             let response = self
                 .caller
@@ -50,6 +64,7 @@ impl Run {
             "too many records: {response}"
         );
         for job in items(&taken["records"]) {
+            let topic = self.topic_among(topics, &taken)?;
             let position = position_of(job)?;
             self.receive(topic, queue, position, job)
                 .with_context(|| format!("job {position:?} was delivered"))?;

@@ -3,6 +3,7 @@
 use super::operation::{Action, Ending, Operation, Protocol};
 use super::record::Expected;
 use super::state::{Queue, Topic};
+use super::subscriptions::Followers;
 use super::transactions::Transaction;
 use crate::caller::{Caller, until};
 use crate::kafka::{RETRIABLE, Request, Response};
@@ -44,6 +45,7 @@ pub(super) struct Run {
     /// Every job receipt that the brokers have returned so far, with the index of its topic and of
     /// its queue.
     pub(super) receipts: BTreeSet<(usize, usize, String)>,
+    pub(super) followers: Followers,
     pub(super) restarts: usize,
     pub(super) reached: BTreeSet<&'static str>,
 }
@@ -87,6 +89,7 @@ impl Run {
             delayed: None,
             transaction: Transaction::default(),
             receipts: BTreeSet::new(),
+            followers: Followers::default(),
             restarts: 0,
             reached: BTreeSet::new(),
         }
@@ -157,6 +160,9 @@ impl Run {
             Action::Read { protocol, pick } => self.read_some(topic, protocol, pick).await,
             Action::Commit { protocol, pick } => self.commit(topic, protocol, pick).await,
             Action::Poll => self.poll(topic).await,
+            Action::ReadFiltered => self.read_filtered(topic).await,
+            Action::FollowSelector => self.follow_selector().await,
+            Action::TakeSelected { queue, priority } => self.take_selected(queue, priority).await,
             Action::Join { membership, pick } => self.join(topic, membership, pick).await,
             Action::DeleteOffset { pick } => self.delete_offset(topic, pick).await,
             Action::DeleteGroup => self.delete_group().await,
@@ -209,7 +215,9 @@ impl Run {
             self.drain(topic, 0).await?;
             self.drain(topic, 1).await?;
             self.check_lag(topic).await?;
+            self.read_filtered(topic).await?;
         }
+        self.follow_selector().await?;
         self.read_all().await
     }
 
