@@ -2,10 +2,10 @@
 
 use super::{CLUSTER, WAIT_MAX, kill_all};
 use anyhow::ensure;
-use pubsub_tests::cluster::Cluster;
 use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::process::binary;
 use pubsub_tests::cluster::topic::unique;
+use pubsub_tests::cluster::{Cluster, Settings};
 use pubsub_tests::http::{Answer, Content, Http};
 use serde_json::{Value, json};
 
@@ -181,7 +181,7 @@ async fn a_topic_that_consumers_read_is_reported_and_receipts_are_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_defaults_of_a_pattern_survive_the_loss_of_their_coordinator() {
-    let cluster = CLUSTER.exclusive().await;
+    let cluster = Cluster::ready(Settings::default()).await;
     let site = Site::new(&cluster);
     site.set("*", json!({"from": "latest", "ack_wait_ms": 77_000}))
         .await;
