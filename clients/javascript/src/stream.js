@@ -30,7 +30,7 @@ import { judge } from './transport.js';
  */
 
 /** @typedef {FollowOptions & import('./options.js').FilterOptions} StreamOptions */
-/** @typedef {{ topic: string, partition: number, offset: number }} Position */
+/** @typedef {{ topic: string, topic_id?: string, partition: number, offset: number }} Position */
 
 /**
  * What a stream tells: `kind` is `record`, `control`, `rebalance` or what newer brokers send.
@@ -47,6 +47,8 @@ const SILENCE_MAX_MS = 20_000;
 const REOPEN_MS = 100;
 /** While received records are waiting, finished ones are committed this often. */
 const COMMIT_EVERY_MS = 1_000;
+/** Twice as many topics as a selector can match. Beyond that, those that no event has named for longest are forgotten. */
+const TOPICS_MAX = 2_000;
 
 /**
  * A stream of records that survives its broker: `for await (const record of stream)`.
@@ -62,6 +64,10 @@ export class Stream {
   #hasSelector;
   /** With a selector, the member's epoch in each topic. @type {Map<string, number>} */
   #epochs = new Map();
+  /** With a selector, the topic id in the last record of each topic. @type {Map<string, string>} */
+  #topicIds = new Map();
+  /** A record is committed in the topic that it came from, never in a new one with the same name. @type {WeakMap<object, string>} */
+  #sources = new WeakMap();
   /** The end user's token with which the connection was opened. @type {string | undefined} */
   #token;
   /** Whether the connection ends because of its token, and not because of its broker. */
@@ -236,7 +242,10 @@ export class Stream {
   /** @param {{ topic?: string, partition: number, offset: number }} record @returns {Position} */
   #positionOf(record) {
     const [partition, offset] = placeOf(record);
-    return { topic: this.#hasSelector ? topicOf(record) : this.#topic, partition, offset };
+    if (!this.#hasSelector) return { topic: this.#topic, partition, offset };
+
+    const topic = topicOf(record);
+    return { topic, topic_id: this.#sources.get(record) ?? this.#topicIds.get(topic), partition, offset };
   }
 
   /** @param {Position} position */
@@ -251,7 +260,8 @@ export class Stream {
 
     const key = keyOf(position);
     for (const uncommitted of [this.#handed, this.#finished]) {
-      if ((uncommitted.get(key)?.offset ?? Infinity) <= position.offset) uncommitted.delete(key);
+      const pending = uncommitted.get(key);
+      if (pending && pending.topic_id === position.topic_id && pending.offset <= position.offset) uncommitted.delete(key);
     }
   }
 
@@ -308,16 +318,15 @@ export class Stream {
 
   async #open() {
     if (this.#opened) await pause(this.#waitMs, this.#abort.signal);
-    // A selector's stream takes over the name whenever it opens, so first find out whether another process has it.
-    if (this.#hasSelector && this.#member.epoch !== undefined) await this.#member.subscribeTopics({ signal: this.#abort.signal });
 
     const reply = await this.#asked();
     this.#token = reply.token;
     this.#isRenewing = false;
     this.#waitMs ||= REOPEN_MS;
-    this.#epochs.clear();
     this.#opened = true;
     this.#member.join();
+    // Reconnecting without an epoch would take the name back from a newer process, and a selector may match no topic yet.
+    if (this.#hasSelector && this.#options.group !== undefined) this.#member.epoch ??= 0;
     this.#fenced.clear();
     this.#broker = reply.broker;
     await this.#transport.learn();
@@ -332,7 +341,7 @@ export class Stream {
     if (this.#lastEventId !== undefined) headers['last-event-id'] = this.#lastEventId;
     const query = {
       ...this.#member.fields,
-      ...(this.#hasSelector ? { topics: this.#topic, member_epoch: undefined } : {}),
+      topics: this.#hasSelector ? this.#topic : undefined,
       ...filterQuery(this.#options),
       // For partitions that the last event does not name yet.
       from: fromText(this.#options.start),
@@ -387,9 +396,21 @@ export class Stream {
     }
 
     const record = fromWire(this.#hasSelector ? data.topic : this.#topic, data);
+    if (this.#hasSelector && this.#member.isNamed) this.#noteSource(record, data.topic_id);
     if (this.#member.isNamed) this.#handed.set(keyOf(record), this.#positionOf(record));
     spansOf(this.#transport, record.topic, this.#options.group)?.receive([record]);
     return { kind, data, id: message.id, record };
+  }
+
+  /**
+   * Remembers a record's topic id, and drops the pending offsets of an earlier topic with the same name.
+   * @param {{ topic: string }} record
+   * @param {string} topicId
+   */
+  #noteSource(record, topicId) {
+    if (this.#topicIds.get(record.topic) !== topicId) this.#forget(record.topic, []);
+    remember(this.#topicIds, record.topic, topicId);
+    this.#sources.set(record, topicId);
   }
 
   /** Applies an event other than a record, in a stream of one topic. @param {string} kind @param {any} data */
@@ -408,18 +429,10 @@ export class Stream {
     const { topic } = data;
 
     if (this.#options.group !== undefined) {
-      this.#epochs.set(topic, Number(data.member_epoch));
+      remember(this.#epochs, topic, Number(data.member_epoch));
       this.#member.epoch = Math.max(this.#member.epoch ?? 0, Number(data.member_epoch));
     }
     if (kind === 'rebalance') this.#rebalanced(topic, data);
-
-    // The stream has moved back, for example in a recreated topic. Committing the old offset would skip records.
-    for (const { partition, next_offset: nextOffset } of data.partitions) {
-      const key = keyOf({ topic, partition });
-      for (const uncommitted of [this.#handed, this.#finished]) {
-        if ((uncommitted.get(key)?.offset ?? -1) >= Number(nextOffset)) uncommitted.delete(key);
-      }
-    }
   }
 
   /** @param {string} topic @param {{ partitions: { partition: number, committed: number }[], gained?: number[] }} change */
@@ -451,6 +464,22 @@ export class Stream {
       }
     }
   }
+}
+
+/**
+ * @template V
+ * @param {Map<string, V>} byTopic
+ * @param {string} topic
+ * @param {V} value
+ */
+function remember(byTopic, topic, value) {
+  // Deleted first, so that the most recent topic comes last.
+  byTopic.delete(topic);
+  byTopic.set(topic, value);
+  if (byTopic.size <= TOPICS_MAX) return;
+
+  const [oldest] = byTopic.keys();
+  byTopic.delete(oldest);
 }
 
 /** @param {{ topic: string, partition: number }} position */

@@ -7,6 +7,7 @@ import { BrokerBook } from './brokers.js';
 import { Cooldown } from './cooldown.js';
 import { Bearer } from './credentials.js';
 import { MalformedAnswer, OutcomeUnknown, Unavailable, detailText, refusal } from './errors.js';
+import { unsupported } from './features.js';
 import { CLUSTER_HEADER, Identity } from './identity.js';
 import { JSON_FORM } from './json.js';
 import { Backoff, RETRY, pause, unlessAborted } from './retry.js';
@@ -54,7 +55,8 @@ import { EndUserTokens } from './tokens.js';
  * What a try that got no answer to keep means. `no`: nothing was done and no try will change that. `again`: another broker may do
  * it. `slow`: the same one will do it later. `unknown`: it may have been done.
  * `skipped`: a learned address failed the check of its cluster id, so the request itself was not sent.
- * @typedef {{ verdict: 'no' | 'again' | 'slow' | 'unknown', what: string, problem?: Problem, skipped?: boolean }} Failure
+ * `isOutdated`: the broker is too old for the request. During an upgrade, another one may not be.
+ * @typedef {{ verdict: 'no' | 'again' | 'slow' | 'unknown', what: string, problem?: Problem, skipped?: boolean, isOutdated?: boolean }} Failure
  */
 
 /**
@@ -207,7 +209,7 @@ export class Transport {
     const requestId = this.#requestId();
     const given = request.body;
     const body = given === undefined || typeof given === 'string' ? given : this.settings.json.stringify(given);
-    let [tries, unknownTries, asked] = [0, 0, 0];
+    let [tries, unknownTries, asked, outdated] = [0, 0, 0, 0];
     /** @type {Failure | undefined} */
     let last;
     for (;;) {
@@ -218,6 +220,15 @@ export class Transport {
         return { broker, retries: tries, unknownTries, ...result };
       }
       tries += 1;
+      if (result.isOutdated) {
+        outdated += 1;
+        await this.learn();
+        if (outdated < this.book.size) {
+          this.avoid(broker);
+          continue;
+        }
+      }
+
       // An address that was skipped must not hide the error of one that was asked.
       if (!last || last.skipped || !result.skipped) last = result;
       const { verdict, what, problem } = result;
@@ -268,7 +279,17 @@ export class Transport {
     if (unusable) return { verdict: 'again', what: unusable, skipped: !identity.given.includes(broker) };
     const { cluster, ...result } = await this.#exchange(broker, request, body, requestId);
     const foreign = cluster && this.#identified(broker, cluster, true);
-    if ('verdict' in result) return foreign ? { verdict: 'again', what: foreign } : result;
+    if ('verdict' in result && foreign) return { verdict: 'again', what: foreign };
+    if ('verdict' in result && !result.problem) return result;
+
+    const problem = unsupported(broker, request, 'verdict' in result ? result.problem : undefined, Boolean(cluster));
+    if (problem) {
+      // It fails only for a connection that is gone already.
+      if (!('verdict' in result)) await result.response?.body?.cancel().catch(() => {});
+      return { verdict: 'no', what: detailText(problem.detail), problem, isOutdated: true };
+    }
+
+    if ('verdict' in result) return result;
     if (!cluster) identity.trust(broker, performance.now(), false);
     if (identity.given.includes(broker)) identity.lacksHeader = !cluster;
     return result;

@@ -146,6 +146,51 @@ for (const [when, ttlMs, pass] of [
   });
 }
 
+/** Returns a client whose brokers are a function. Where that returns nothing, the response is an empty object. */
+function mocked(brokers, respond) {
+  return new Client(brokers, { log, fetch: async (url, init) => respond(new URL(url), init) ?? new Response('{}') });
+}
+
+function recordEvent(offset, topicId = 'id') {
+  const record = { topic: 't', topic_id: topicId, partition: 0, offset, ts_ms: 0, key: null, value: offset, headers: {} };
+  return `event: record\ndata: ${JSON.stringify(record)}\n\n`;
+}
+
+test('a stream of a selector reconnects as a member, and commits each record with the id of its topic', options, async () => {
+  const [epochs, commits, records] = [[], [], []];
+  const stream = mocked('a:1', ({ pathname, searchParams }, { body }) => {
+    if (pathname === '/commit') commits.push(JSON.parse(body));
+    if (pathname !== '/stream') return new Response('{"member_epoch": 4}');
+
+    epochs.push(searchParams.get('member_epoch'));
+    const control = 'event: control\ndata: {"topic": "t", "member_epoch": 4, "partitions": []}\n\n';
+    return new Response(control + (epochs.length === 1 ? recordEvent(7, 'old') : recordEvent(0, 'new')));
+  }).stream('t*', { group: 'g', commit: 'manual' });
+
+  for await (const record of stream) {
+    if (records.push(record) === 2) break;
+  }
+  await stream.commit(records[0]);
+  await stream.commit();
+  await stream.close();
+
+  assert.deepEqual(epochs, [null, '4']);
+  assert.deepEqual(commits.map((commit) => `${commit.topic_id} ${commit.offset}`), ['old 7', 'new 0']);
+});
+
+test('a filtered stream passes over brokers that reject or ignore its filter', options, async () => {
+  const rejection = { code: 'VALIDATION_FAILED', detail: [{ type: 'extra_forbidden', loc: ['query', 'key'], msg: 'unknown' }] };
+  const respond = ({ hostname, pathname }) => {
+    if (pathname !== '/topics/t/stream') return undefined;
+    if (hostname === 'rejects') return new Response(JSON.stringify(rejection), { status: 422 });
+    if (hostname === 'ignores') return new Response(recordEvent(0));
+    return new Response(recordEvent(5), { headers: { 'x-pubsub-cluster-id': 'one' } });
+  };
+
+  assert.deepEqual(await read(mocked('rejects:1,ignores:1,new:1', respond).stream('t', { key: 'k' }), 1), ['t 5']);
+  await assert.rejects(read(mocked('rejects:1,ignores:1', respond).stream('t', { key: 'k' }), 1), { code: 'UNSUPPORTED' });
+});
+
 test('readers of a selector continue at another broker, and read a later topic from its start', options, async () => {
   const name = unique();
   await create(`${name}.a`, 'old');

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import json
 import threading
 import uuid
 
@@ -127,8 +128,11 @@ def test_an_end_user_streams_only_the_keys_of_the_token(client, name):
         assert read(stream, 1) == [("a", 2)]
 
 
-def mocked(respond):
-    client = Client("a:1", settings=SETTINGS)
+CLUSTER = {"x-pubsub-cluster-id": "one"}
+
+
+def mocked(respond, brokers="a:1"):
+    client = Client(brokers, settings=SETTINGS)
     client._http = httpx.Client(transport=httpx.MockTransport(respond))
     return client
 
@@ -145,7 +149,7 @@ def test_a_poll_continues_a_scan_where_it_stopped(topic):
         partitions = [{"partition": 0, "next_offset": scanned, "committed": -1, "lag": 300 - scanned}]
         topics = [{"topic": "t", "topic_id": "id", "member_epoch": 0, "partitions": partitions}]
         selected = {"topics": topics, "position": f"0:{scanned}", "member_epoch": 0, "session_timeout_ms": 10_000}
-        return httpx.Response(200, json={"records": [], "partitions": partitions, **selected})
+        return httpx.Response(200, json={"records": [], "partitions": partitions, **selected}, headers=CLUSTER)
 
     assert mocked(respond).consumer(topic, key="k", wait=0).poll() == []
     assert starts[1:] == ["0:100", "0:200"]
@@ -164,6 +168,32 @@ def test_a_session_is_renewed_while_the_caller_works():
     with mocked(respond).consumer("t*", group="g") as consumer:
         assert consumer.poll()
         assert renewed.wait(30)
+
+
+def record_event(offset, topic_id="id"):
+    record = {"topic": "t", "topic_id": topic_id, "partition": 0, "offset": offset, "ts_ms": 0}
+    return f"event: record\ndata: {json.dumps(record)}\n\n"
+
+
+def test_a_stream_reconnects_as_a_member_and_commits_nothing_of_a_deleted_topic_in_its_successor():
+    epochs, commits = [], []
+
+    def respond(request):
+        if request.url.path == "/commit":
+            commits.append(json.loads(request.content))
+        if request.url.path != "/stream":
+            return httpx.Response(200, json={})
+        epochs.append(request.url.params.get("member_epoch"))
+        control = 'event: control\ndata: {"topic": "t", "member_epoch": 4, "partitions": []}\n\n'
+        return httpx.Response(200, text=control + (record_event(7, "old") if len(epochs) == 1 else record_event(0, "new")))
+
+    with mocked(respond).stream("t*", group="g", commit="manual") as stream:
+        old, _ = itertools.islice(stream, 2)
+        stream.commit(old)
+        stream.commit()
+
+    assert epochs == [None, "4"]
+    assert [(commit["topic_id"], commit["offset"]) for commit in commits] == [("new", 0)]
 
 
 UNKNOWN_FIELD = {"code": "VALIDATION_FAILED", "detail": [{"type": "extra_forbidden", "loc": ["query", "topics"], "msg": "unknown"}]}
@@ -186,6 +216,24 @@ def test_the_error_of_an_old_broker_asks_for_an_upgrade(call, problem):
     with pytest.raises(Refused, match="upgrade all brokers") as raised:
         call(mocked(lambda _: httpx.Response(422 if problem is UNKNOWN_FIELD else 404, json=problem)))
     assert raised.value.code == "UNSUPPORTED"
+
+
+def test_a_filtered_stream_passes_over_brokers_that_reject_or_ignore_its_filter():
+    def respond(request):
+        if request.url.path != "/topics/t/stream":
+            return httpx.Response(200, json={})
+        if request.url.host == "rejects":
+            return httpx.Response(422, json=UNKNOWN_FIELD)
+        if request.url.host == "ignores":
+            return httpx.Response(200, text=record_event(0))
+        return httpx.Response(200, text=record_event(5), headers=CLUSTER)
+
+    assert next(iter(mocked(respond, "rejects:1,ignores:1,new:1").stream("t", key="k"))).offset == 5
+
+    stream = mocked(respond, "ignores:1").stream("t", key="k")
+    for _ in range(2):
+        with pytest.raises(Refused, match="upgrade all brokers"):
+            next(iter(stream))
 
 
 @pytest.mark.parametrize(

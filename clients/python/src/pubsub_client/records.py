@@ -74,6 +74,24 @@ class Record:
         return Record(topic, int(wire["partition"]), int(wire["offset"]), int(wire["ts_ms"]), *content_of(wire))
 
 
+@dataclass(frozen=True)
+class SelectedRecord(Record):
+    """A record that was read through a selector."""
+
+    #: Changes if the topic is deleted and recreated.
+    topic_id: str = field(default="", repr=False)
+
+
+def selected_record(wire: Mapping[str, Any], topic_id: str) -> Record:
+    """Read a record that names its topic."""
+    return SelectedRecord(**vars(Record.of(wire["topic"], wire)), topic_id=topic_id)
+
+
+def is_superseded(record: Record, topic_id: Optional[str]) -> bool:
+    """Return whether a record's topic was recreated with this id. Committing its offset there would skip records."""
+    return isinstance(record, SelectedRecord) and record.topic_id != topic_id
+
+
 def content_of(wire: Mapping[str, Any]) -> tuple[Union[str, bytes, None], Any, Mapping[str, Any]]:
     """Return the key, value and headers of a record in a response."""
     key = _decoded(wire.get("key"), wire.get("key_encoding"))

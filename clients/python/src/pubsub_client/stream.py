@@ -7,7 +7,7 @@ import logging
 import time
 from dataclasses import dataclass
 from types import TracebackType
-from typing import Any, AsyncIterator, Collection, Coroutine, Iterator, Mapping, Optional
+from typing import Any, AsyncIterator, Collection, Coroutine, Iterator, Mapping, Optional, TypeVar
 
 import httpx
 
@@ -15,7 +15,7 @@ from .errors import UNNAMED, MemberFenced, PubsubError, Refused, TakenOver, Topi
 from .events import EventParser, Message
 from .member import ErrorWatch, Member, log_start
 from .options import StreamSettings, start_for_brokers
-from .records import Record, place_of
+from .records import Record, is_superseded, place_of, selected_record
 from .selection import FILTERS, SELECTORS, Texts, is_selector, topic_text
 from .session import leave
 from .steps import NETWORK_ERRORS, Answer, Outcome, Pause, Steps, Try, lost, run, run_async
@@ -36,6 +36,7 @@ _TOPICS_MAX = 2000
 
 #: A topic's name and a partition.
 _Partition = tuple[str, int]
+_V = TypeVar("_V")
 
 
 @dataclass(frozen=True)
@@ -60,6 +61,8 @@ class StreamCore:
         self.last_event_id = settings.last_event_id
         #: The member epoch in the last event about each topic.
         self._epochs: dict[str, int] = {}
+        #: With a selector, the topic id in the last record of each topic.
+        self._topic_ids: dict[str, str] = {}
         self.block = Block()
         self.errors = ErrorWatch()
         self._member = Member(settings.group, settings.consumer)
@@ -105,8 +108,7 @@ class StreamCore:
             # The broker's `auto` would commit what it has sent, although the caller may never get to it.
             "commit": "manual" if self._member.name is not None else None,
             **self.settings.filter,
-            # A selector has no epoch of its own.
-            **self._member.fields(self._epochs.get(self.topic)),
+            **self._member.fields(self._last_epoch()),
         }
         headers = {"accept": _MEDIA_TYPE, "cache-control": "no-store"}
         if self.last_event_id is not None:
@@ -117,6 +119,11 @@ class StreamCore:
             path, feature, query["topics"] = "/stream", SELECTORS, self.topic
         request = Request("GET", path, query, headers=headers, patience=_SILENCE_MAX, feature=feature)
         return (yield from self.transport.send(request))
+
+    def _last_epoch(self) -> Optional[int]:
+        """Return the epoch to reconnect with. Without one, the stream would take its name back from a newer process."""
+        # Any value will do for a selector, which may have matched no topic yet.
+        return max(self._epochs.values(), default=0 if self._is_selector and not self._first else None)
 
     def ended(self) -> None:
         """Note that the stream broke off or was closed: another broker is asked next."""
@@ -147,28 +154,27 @@ class StreamCore:
 
         topic = data.get("topic", self.topic) if self._is_selector else self.topic
         if isinstance(data.get("member_epoch"), int):
-            self._note_epoch(topic, data["member_epoch"])
-        elif self._is_selector and topic not in self._epochs:
-            # Outside a group, a record can be the first event about its topic.
-            self._note_epoch(topic, 0)
+            _remember(self._epochs, topic, data["member_epoch"])
         if kind == "rebalance":
             self._rebalanced(topic, data)
         if kind != "record":
             return StreamEvent(kind, data, message.id)
 
-        record = Record.of(topic, data)
+        if self._is_selector:
+            self._note_topic_id(topic, data["topic_id"])
+        record = selected_record(data, data["topic_id"]) if self._is_selector else Record.of(topic, data)
         if self._member.name is not None:
             self._handed[topic, record.partition] = record.offset
         self.errors.reset()
         received(self.transport, self.settings.group, [record])
         return StreamEvent(kind, data, message.id, record)
 
-    def _note_epoch(self, topic: str, epoch: int) -> None:
-        # Removed first, so that the most recent topic comes last.
-        self._epochs.pop(topic, None)
-        self._epochs[topic] = epoch
-        if len(self._epochs) > _TOPICS_MAX:
-            del self._epochs[next(iter(self._epochs))]
+    def _note_topic_id(self, topic: str, topic_id: str) -> None:
+        """Drop the pending offsets of an earlier topic with this name."""
+        if self._topic_ids.get(topic) != topic_id:
+            self._handed = {at: offset for at, offset in self._handed.items() if at[0] != topic}
+            self._finished = {at: offset for at, offset in self._finished.items() if at[0] != topic}
+        _remember(self._topic_ids, topic, topic_id)
 
     def _id_without(self, event_id: Optional[str], partitions: Collection[_Partition]) -> Optional[str]:
         """Return an event id that resumes these partitions at their committed offsets."""
@@ -221,7 +227,9 @@ class StreamCore:
             raise ValueError(UNNAMED)
         due = dict(self._handed)
         if record is not None:
-            partition, offset = place_of(record, self.topic, self._epochs)
+            partition, offset = place_of(record, self.topic, self._topic_ids)
+            if self._is_selector and is_superseded(record, self._topic_ids.get(record.topic)):
+                return
             due = {(record.topic, partition): offset}
         with self._member.acting():
             yield from self._commit_each(due)
@@ -244,9 +252,12 @@ class StreamCore:
 
     def _commit_to(self, at: _Partition, offset: int) -> Steps[None]:
         topic, partition = at
-        body = {"topic": topic, "partition": partition, "offset": offset}
+        body = {"topic": topic, "partition": partition, "offset": offset, **self._member.fields(self._epochs.get(topic))}
         try:
-            yield from self.transport.as_member("/commit", {**body, **self._member.fields(self._epochs.get(topic))})
+            if not self._is_selector:
+                yield from self.transport.as_member("/commit", body)
+            elif topic in self._topic_ids:
+                yield from self.transport.as_member("/commit", {**body, "topic_id": self._topic_ids[topic]}, SELECTORS)
         except TopicNotFound:
             # A selector outlives its topics, whose offsets are deleted with them.
             if not self._is_selector:
@@ -283,6 +294,14 @@ class StreamCore:
             return None
         member = self._member.leaving(max(self._epochs.values(), default=None))
         return {"topics" if self._is_selector else "topic": self.topic, **member}
+
+
+def _remember(by_topic: dict[str, _V], topic: str, value: _V) -> None:
+    # Removed first, so that the most recent topic comes last.
+    by_topic.pop(topic, None)
+    by_topic[topic] = value
+    if len(by_topic) > _TOPICS_MAX:
+        del by_topic[next(iter(by_topic))]
 
 
 def _without(event_id: Optional[str], partitions: Collection[int]) -> Optional[str]:
@@ -332,7 +351,7 @@ class Stream:
         self._core.finish()
         while True:
             if self._response is None:
-                run(self._core.open(), self._http, self._begin)
+                self._open()
             response = self._response
             if response is None:
                 return
@@ -387,6 +406,14 @@ class Stream:
         with self._core.block.exit():
             self._close(failed=error is not None)
 
+    def _open(self) -> None:
+        try:
+            run(self._core.open(), self._http, self._begin)
+        except BaseException:
+            # The transport may have rejected a response that had already begun.
+            self._drop()
+            raise
+
     def _begin(self, one: Try) -> Outcome:
         timeout = httpx.Timeout(one.patience, connect=one.connect_timeout)
         try:
@@ -395,6 +422,7 @@ class Stream:
             )
             response = self._http.send(request, stream=True)
             if response.status_code == 200 and one.headers.get("accept") == _MEDIA_TYPE:
+                self._drop()
                 self._response = response
                 return Answer(200, response.headers, b"")
             try:
@@ -436,7 +464,7 @@ class AsyncStream:
         self._core.finish()
         while True:
             if self._response is None:
-                await run_async(self._core.open(), self._http, self._begin)
+                await self._open()
             response = self._response
             if response is None:
                 return
@@ -488,6 +516,14 @@ class AsyncStream:
         async with self._core.block.exit_async():
             await self._close(failed=error is not None)
 
+    async def _open(self) -> None:
+        try:
+            await run_async(self._core.open(), self._http, self._begin)
+        except BaseException:
+            # The transport may have rejected a response that had already begun.
+            await self._drop()
+            raise
+
     async def _begin(self, one: Try) -> Outcome:
         timeout = httpx.Timeout(one.patience, connect=one.connect_timeout)
         try:
@@ -496,6 +532,7 @@ class AsyncStream:
             )
             response = await self._http.send(request, stream=True)
             if response.status_code == 200 and one.headers.get("accept") == _MEDIA_TYPE:
+                await self._drop()
                 self._response = response
                 return Answer(200, response.headers, b"")
             try:

@@ -34,6 +34,7 @@ from .errors import (
 from .identity import CLUSTER_HEADER
 from .json_form import to_json
 from .retry import Backoff, RetryPolicy
+from .selection import FILTERS
 from .steps import Answer, Lost, Pause, Steps, Try, send
 
 VERSION = "0.4.0"
@@ -97,7 +98,7 @@ class Request:
     deadline: Optional[float] = None
     #: Whether the broker is told how long it may wait (`timeout_ms`): its answer must come before nobody waits for it.
     bounded: bool = False
-    #: A feature that the request needs and that brokers before 0.4.0 lack, for the error message.
+    #: A feature that the request needs and that brokers before 0.4.0 lack. Such brokers are passed over.
     feature: Optional[str] = None
 
 
@@ -131,6 +132,8 @@ class Failure:
     problem: Optional[Mapping[str, Any]] = None
     #: A learned address failed the check of its cluster id, so the request itself was not sent.
     skipped: bool = False
+    #: The broker is too old for the request. During an upgrade, another one may not be.
+    is_outdated: bool = False
 
     @property
     def at_least(self) -> float:
@@ -180,17 +183,26 @@ def problem_of(answer: Answer) -> dict[str, Any]:
     return problem
 
 
-def _explained(broker: str, request: Request, problem: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Replace an old broker's rejection of an unknown route or parameter with an error that names the cause."""
+def _lacks_feature(request: Request, answer: Answer) -> bool:
+    """Return whether a response shows that the broker is too old for a request."""
+    if request.feature is None:
+        return False
+    if 200 <= answer.status < 300:
+        # Brokers of 0.1.0 ignore a filter instead of rejecting it. Like those of 0.2.0, they send no cluster id.
+        return request.feature == FILTERS and not answer.headers.get(CLUSTER_HEADER)
+
+    problem = problem_of(answer)
     detail = problem.get("detail")
     faults = detail if isinstance(detail, list) else []
     has_unknown_field = any(isinstance(fault, Mapping) and fault.get("type") == "extra_forbidden" for fault in faults)
-    is_old = has_unknown_field or problem.get("code") == "ROUTE_NOT_FOUND" or _SELECTOR_AS_NAME.search(detail_text(detail))
-    if request.feature is None or not is_old:
-        return problem
+    return has_unknown_field or problem["code"] == "ROUTE_NOT_FOUND" or bool(_SELECTOR_AS_NAME.search(detail_text(detail)))
 
+
+def _unsupported(broker: str, request: Request, answer: Answer) -> Failure:
     detail = f"{broker} does not support {request.feature}: upgrade all brokers to 0.4.0 or later"
-    return {**problem, "code": "UNSUPPORTED", "detail": detail}
+    if answer.status < 300:
+        detail += f", and let proxies pass the response header {CLUSTER_HEADER}"
+    return Failure("no", detail, {"code": "UNSUPPORTED", "status": 422, "detail": detail}, is_outdated=True)
 
 
 def _foreign_detail(answer: Answer) -> str:
@@ -283,7 +295,7 @@ class Transport:
         retry = self.settings.retry
         backoff = Backoff(retry, request.deadline)
         request_id = self.request_id()
-        tries = unknown_tries = asked = 0
+        tries = unknown_tries = asked = outdated = 0
         told = False
         last: Optional[Failure] = None
         while True:
@@ -293,10 +305,17 @@ class Transport:
                 self.book.succeeded(broker)
                 return Reply(broker, result, tries, unknown_tries)
             tries += 1
+            if result.is_outdated:
+                outdated += 1
+                yield from self.learn()
+                if outdated < len(self.book):
+                    self.avoid(broker)
+                    continue
+
             # An address that was skipped must not hide the error of one that was asked.
             last = result if last is None or last.skipped or not result.skipped else last
             if result.verdict == "no":
-                refused = Refused.of(broker, _explained(broker, request, result.problem or {}))
+                refused = Refused.of(broker, result.problem or {})
                 if unknown_tries == 0 or request.method == "GET":
                     raise refused
                 raise OutcomeUnknown(result.what, request_id, result.problem) from refused
@@ -338,6 +357,8 @@ class Transport:
             return Failure("unknown" if outcome.sent else "again", f"{broker}: {outcome.what}")
         found = outcome.headers.get(CLUSTER_HEADER)
         foreign = self._identified(broker, found, has_header=True) if found else None
+        if not foreign and _lacks_feature(request, outcome):
+            return _unsupported(broker, request, outcome)
         if not 200 <= outcome.status < 300:
             return Failure("again", foreign) if foreign else self.failure(broker, outcome)
         if not found:
