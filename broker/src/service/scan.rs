@@ -98,6 +98,11 @@ impl Reading<'_> {
                 return Ok(filled);
             }
 
+            // Matches are returned now if the caller's limits would hold back the next step.
+            if step.matches > 0 && self.admit(Instant::now()).await.is_err() {
+                return Ok(filled);
+            }
+
             // A reader holds one lease at a time. Matches are dropped with it, and the next, wider
             // step reads them again.
             release(&mut filled);

@@ -111,6 +111,54 @@ async fn a_position_continues_on_any_broker_without_gaps_or_duplicates() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn topics_with_a_backlog_take_turns() {
+    const BACKLOG: u32 = 40;
+    let cluster = CLUSTER.get().await;
+    let prefix = unique("backlog");
+    for name in ["a", "b"] {
+        let topic = create(&cluster, &format!("{prefix}.{name}"), "rf=1").await;
+        topic.publish_many(1, (0..BACKLOG).map(Value::from)).await;
+    }
+
+    // Other readers advance the broker's rotation too, so the topics need not strictly alternate.
+    let query = format!("topics={prefix}.*&max_records=1");
+    let mut page = poll(&cluster, 1, &query).await;
+    let first = each(&page, "topic");
+    for _ in 1..BACKLOG {
+        page = poll(&cluster, 1, &after(&query, &page)).await;
+        assert_eq!(each(&page, "topic").len(), 1, "{page}");
+        if each(&page, "topic") != first {
+            return;
+        }
+    }
+    panic!("the whole backlog of {first:?} was read before the other topic");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unavailable_topic_is_reported_and_the_others_are_read() {
+    let cluster = Arc::new(Cluster::ready(Settings::default()).await);
+    let (via, _) = cluster.controller().await;
+    let lost = cluster.others(via)[0];
+    let down = create(&cluster, "part.down", &format!("rf=1&owner_id={lost}")).await;
+    let up = create(&cluster, "part.up", &format!("rf=1&owner_id={via}")).await;
+    down.publish(via, "unreachable").await;
+    up.publish(via, "before").await;
+    cluster.kill9(lost);
+
+    let page = poll(&cluster, via, "topics=part.*").await;
+    assert_eq!(each(&page, "value"), ["before"]);
+    assert!(page["topics"][0]["error"].is_string(), "{page}");
+    assert!(page["topics"][1]["error"].is_null(), "{page}");
+
+    let query = "topics=part.*&from=latest";
+    let page = poll(&cluster, via, &format!("{query}&timeout_ms=0")).await;
+    up.publish(via, "after").await;
+    let page = poll(&cluster, via, &after(query, &page)).await;
+    assert_eq!(each(&page, "value"), ["after"]);
+    assert!(page["topics"][0]["error"].is_string(), "{page}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn later_topics_and_partitions_are_read_from_their_start_despite_latest() {
     let cluster = CLUSTER.get().await;
     let prefix = unique("later");

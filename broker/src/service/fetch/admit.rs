@@ -57,7 +57,7 @@ impl Reading<'_> {
     }
 
     /// Waits until the caller is within its limits. Returns the size limit of the response.
-    async fn admit(&self, until: Instant) -> ServiceResult<usize> {
+    pub(in crate::service) async fn admit(&self, until: Instant) -> ServiceResult<usize> {
         self.service.admit_scan(self.cx, until).await?;
         self.service.admit_read(self.cx, self.topics, until).await
     }

@@ -5,7 +5,7 @@ use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::coordinator::Identity;
 use crate::service::error::{ServiceError, ServiceResult};
-use crate::service::fetch::{Cursor, nobody};
+use crate::service::fetch::{Cursor, candidates, nobody};
 use crate::service::groups::{behind, check_end};
 use crate::service::topics::Topic;
 use pubsub_core::group::{CommitOffset, Joined, Reader};
@@ -217,12 +217,29 @@ impl SelectedReader<'_> {
         if let Some(offset) = one.offset {
             return Ok(offset);
         }
+        // The lookup would retry, and so delay the other partitions in every poll.
+        if self.is_offline(one) {
+            return Err(nobody(one.partition));
+        }
 
         let lookup = self
             .service
             .find_offset(one.topic, one.partition, self.from);
         let found = timeout_at(until, lookup).await;
         found.unwrap_or_else(|_| Err(nobody(one.partition)))
+    }
+
+    /// Returns whether the metadata shows that no live replica can serve a partition.
+    fn is_offline(&self, one: &Unstarted<'_>) -> bool {
+        let at = TopicPartition {
+            topic: one.topic.id,
+            partition: one.partition,
+        };
+        self.service.broker.image().is_some_and(|image| {
+            image.partition(at).is_some_and(|entry| {
+                candidates(&image, entry, self.service.id, entry.leader, 0).is_empty()
+            })
+        })
     }
 
     async fn commit_start(

@@ -137,6 +137,25 @@ async fn a_lookup_counts_against_the_read_rate() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_scan_counts_against_the_read_rate_even_if_nothing_matches() {
+    let cluster = CLUSTER.get().await;
+    let scans = [
+        "/topics/TOPIC/records?key=absent",
+        "/poll?topic=TOPIC&from_offset=0&timeout_ms=0&key=absent",
+        "/poll?topics=TOPIC*&timeout_ms=0&key=absent",
+    ];
+    let scenarios = scans.into_iter().map(async |scan| {
+        let team = Team::create(&cluster, 1, json!({READ: SLOW})).await;
+        team.publish(1, LARGE).await.expect(200);
+
+        let page = get(&team, 1, scan).await.expect(200);
+        assert_eq!(page["records"], json!([]), "{scan}");
+        assert_refused(get(&team, 1, scan).await, &team, READ);
+    });
+    futures::future::join_all(scenarios).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_compressed_batch_counts_with_the_size_of_its_records() {
     let cluster = CLUSTER.get().await;
     let team = Team::create(&cluster, 1, json!({PUBLISH: 1_000})).await;

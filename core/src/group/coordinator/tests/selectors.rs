@@ -257,6 +257,20 @@ fn an_unreachable_paused_or_limited_topic_does_not_block_later_ones() {
 }
 
 #[test]
+fn the_known_jobs_of_an_unreachable_topic_do_not_block_later_ones() {
+    let mut site = with_ends([5, 5, 0, 0]);
+    assert_eq!(site.take(&[0, 1], true), Some((0, 0)));
+
+    site.unreachable.insert(0);
+    while site.read_one(|_| true) {}
+    assert_eq!(site.take(&[0, 1], true), Some((1, 0)));
+
+    site.unreachable.clear();
+    while site.read_one(|_| true) {}
+    assert_eq!(site.take(&[0, 1], true), Some((0, 1)));
+}
+
+#[test]
 fn idle_workers_share_one_scan_of_each_topic() {
     let mut site = Site::default();
     let tickets: Vec<Ticket> = (0..50).map(|_| site.start(&[0, 1, 2], true)).collect();

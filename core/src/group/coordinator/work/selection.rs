@@ -266,7 +266,8 @@ impl Work {
     }
 
     /// Reserves the jobs of one topic for `worker`: the one with the lowest rank, and among those
-    /// the one that has waited longest for its turn.
+    /// the one that has waited longest for its turn. Topics whose jobs cannot be read come last,
+    /// because those jobs return to the queue at once and would starve all later topics.
     fn take_any(
         &mut self,
         now: Mono,
@@ -275,16 +276,19 @@ impl Work {
         worker: Waiting,
         actions: &mut Vec<Action>,
     ) -> Option<(QueueId, Worked)> {
-        let mut ready: Vec<(usize, u64, TopicId)> = self
+        let mut ready: Vec<(bool, usize, u64, TopicId)> = self
             .topics_of(group, selection)
             .filter(|(.., topic)| topic.may_deliver())
-            .map(|(id, rank, topic)| (rank, topic.last_delivery(), id))
+            .map(|(id, rank, topic)| {
+                let is_unreadable = !topic.has_readable_job(self.entry(id));
+                (is_unreadable, rank, topic.last_delivery(), id)
+            })
             .collect();
         ready.sort_unstable();
 
         selection.awaited.clear();
         let mut checked_rank = 0;
-        for (rank, _, topic) in ready {
+        for (_, rank, _, topic) in ready {
             if rank > checked_rank && !self.check_earlier(group, selection, rank, worker, actions) {
                 return None;
             }

@@ -5,6 +5,7 @@
 //! offset.
 
 use super::Topic;
+use crate::control::image::TopicEntry;
 use crate::group::coordinator::Action;
 use crate::group::coordinator::work::QueueId;
 use crate::group::work::dead_letters::DeadLetterMode;
@@ -47,6 +48,23 @@ impl Topic {
             frontier.check = check;
             frontier.end = found.map_or(0, |found| found.next.max(found.end));
         }
+    }
+
+    /// Returns whether a job is ready in a partition that is not known to be unreadable.
+    pub(in crate::group::coordinator::work) fn has_readable_job(
+        &self,
+        entry: Option<&TopicEntry>,
+    ) -> bool {
+        self.queues.iter().any(|(partition, queue)| {
+            let index = usize::try_from(*partition).unwrap_or(usize::MAX);
+            let place = entry.and_then(|entry| entry.partitions.get(index));
+            let is_leaderless = place.is_some_and(|place| place.leader.is_none());
+
+            // A scan that has stopped at a limit would not notice that its failure is over.
+            let is_scanned = queue.is_peeking || queue.next_peek().is_some();
+            let is_unreadable = is_leaderless || (is_scanned && queue.is_unreachable());
+            queue.has_ready() && !is_unreadable
+        })
     }
 
     /// Returns whether the scan has found every job that could be delivered when the check with
