@@ -3,6 +3,7 @@
 use crate::access::DEAD_LETTERS;
 use crate::ids::TopicName;
 use serde::{Deserialize, Serialize};
+use std::cmp::max_by_key;
 use std::fmt;
 use std::str::FromStr;
 
@@ -52,6 +53,32 @@ impl Selector {
     pub fn rank(&self, topic: &str) -> Option<usize> {
         self.items().position(|item| item_matches(item, topic))
     }
+
+    /// Returns whether both selectors match some name, whether or not such a topic exists.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        self.items()
+            .any(|own| other.items().any(|item| items_overlap(own, item)))
+    }
+}
+
+fn items_overlap(one: &str, other: &str) -> bool {
+    let name = match (fixed_ends(one), fixed_ends(other)) {
+        (None, _) => one.to_owned(),
+        (_, None) => other.to_owned(),
+        // If two patterns have a name in common, they have this one: the longer prefix, then the
+        // text of both patterns, then the longer suffix.
+        (Some(first), Some(second)) => {
+            let prefix = max_by_key(first.0, second.0, |text| text.len());
+            let suffix = max_by_key(first.1, second.1, |text| text.len());
+            format!("{prefix}*{one}{other}*{suffix}").replace('*', "x")
+        }
+    };
+    item_matches(one, &name) && item_matches(other, &name)
+}
+
+/// Returns the text before a pattern's first `*` and after its last, or `None` for a name.
+fn fixed_ends(item: &str) -> Option<(&str, &str)> {
+    Some((item.split_once('*')?.0, item.rsplit_once('*')?.1))
 }
 
 fn item_matches(item: &str, topic: &str) -> bool {
@@ -137,6 +164,26 @@ mod tests {
         ] {
             let parsed: Selector = selector.parse().unwrap();
             assert_eq!(parsed.rank(topic), rank, "{selector} {topic}");
+        }
+    }
+
+    #[test]
+    fn selectors_overlap_if_some_name_matches_both() {
+        for (one, other, overlaps) in [
+            ("orders.*", "orders.eu", true),
+            ("orders.*", "*.eu", true),
+            ("a*b*c", "a*d*c", true),
+            ("a,b", "c,b", true),
+            ("*.dead", "orders.*.dead", true),
+            ("a,b", "c", false),
+            ("orders.*", "orders", false),
+            ("orders.*", "offers.*", false),
+            ("*.eu", "*.us", false),
+            ("orders.*", "orders.*.dead", false),
+        ] {
+            let [one, other] = [one, other].map(|text| text.parse::<Selector>().unwrap());
+            assert_eq!(one.overlaps(&other), overlaps, "{one} {other}");
+            assert_eq!(other.overlaps(&one), overlaps, "{other} {one}");
         }
     }
 

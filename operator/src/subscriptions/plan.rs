@@ -2,7 +2,7 @@
 //! no IO.
 
 use super::names::{self, Known};
-use super::selected::Selected;
+use super::selected::{self, Selected};
 use super::status::{Group, Outcome, Progress};
 use crate::controller::objects::Key;
 use crate::crd::subscription::{DeadLetters, FilterCondition, Subscription};
@@ -33,57 +33,61 @@ pub(super) struct Wanted {
     pub(super) selected: Option<Selected>,
 }
 
-/// The key by which `Subscription` objects conflict: two objects conflict if their keys are equal.
-/// The fields are the object's namespace, the Topic's namespace, the Topic's name and the group.
-type Claim = (String, Option<String>, String, String);
+/// Only `Subscription` objects with equal scopes can conflict. The fields are the object's
+/// namespace, the Topic's namespace and the group.
+type Scope = (String, Option<String>, String);
 
-/// For each pair of group and topic, the one `Subscription` that may configure the pair.
+/// An object's creation time and name. The lower value has priority.
+type Seniority = (Option<Time>, String);
+
+/// Decides which `Subscription` may configure a pair of group and topic.
 ///
-/// If several objects declare the same pair, the oldest wins. Among objects created in the same
+/// If several objects can select the same pair, the oldest wins. Among objects created in the same
 /// second, the lowest name wins. Objects in different namespaces never compete. Even if they share
 /// a topic, their groups have different prefixes.
 #[derive(Debug, Default)]
-pub(super) struct Firsts(BTreeMap<Claim, (Option<Time>, String)>);
+pub(super) struct Firsts(BTreeMap<Scope, BTreeMap<Seniority, String>>);
 
-fn place(object: &Subscription, group: &Group) -> Claim {
+fn scope(object: &Subscription, group: &Group) -> Scope {
     let other = names::other_namespace(object).map(str::to_owned);
-    (
-        Key::of(object).namespace,
-        other,
-        object.spec.topic.clone(),
-        group.name.clone(),
-    )
+    (Key::of(object).namespace, other, group.name.clone())
+}
+
+fn seniority(object: &Subscription) -> Seniority {
+    let created = object.metadata.creation_timestamp.clone();
+    (created, Key::of(object).name)
 }
 
 impl Firsts {
-    /// Determines which of `objects` has priority for each pair of group and topic. The caller must
-    /// omit objects that are being deleted.
+    /// Collects the `spec.topic` of each of `objects`. The caller must omit objects that are being
+    /// deleted.
     pub(super) fn of<'a>(
         objects: impl Iterator<Item = &'a Subscription>,
         tenancy: &Tenancy,
     ) -> Self {
-        let mut firsts = BTreeMap::new();
+        let mut firsts = Self::default();
         for object in objects {
-            let Ok(group) = names::group(object, tenancy) else {
-                continue;
-            };
-            let claim = (
-                object.metadata.creation_timestamp.clone(),
-                Key::of(object).name,
-            );
-            let first = firsts
-                .entry(place(object, &group))
-                .or_insert_with(|| claim.clone());
-            *first = claim.min(first.clone());
+            if let Ok(group) = names::group(object, tenancy) {
+                let topics = firsts.0.entry(scope(object, &group)).or_default();
+                topics.insert(seniority(object), object.spec.topic.clone());
+            }
         }
-        Self(firsts)
+        firsts
     }
 
-    /// Returns the name of another `Subscription` that declares the same group and topic as
-    /// `object` and has priority over it. Returns `None` if there is no such object.
-    fn before(&self, object: &Subscription, group: &Group) -> Option<&str> {
-        let (_, first) = self.0.get(&place(object, group))?;
-        (*first != Key::of(object).name).then_some(first)
+    /// Returns the name of a `Subscription` that has priority over `object`, has the same group,
+    /// and can select one of the same topics. Returns `None` if there is no such object.
+    fn before(&self, object: &Subscription, group: &Group, known: &Known) -> Option<&str> {
+        // Only Topics of the object's own namespace can be selected by a pattern or a list.
+        let is_local = names::other_namespace(object).is_none();
+        let conflicts = |topic: &str| {
+            topic == object.spec.topic || (is_local && selected::overlaps(object, topic, known))
+        };
+
+        let topics = self.0.get(&scope(object, group))?;
+        let mut older = topics.range(..seniority(object));
+        let ((_, name), _) = older.find(|(_, topic)| conflicts(topic.as_str()))?;
+        Some(name.as_str())
     }
 }
 
@@ -95,9 +99,9 @@ pub(super) fn plan(
 ) -> Result<Wanted, Outcome> {
     let spec = &object.spec;
     let group = names::group(object, &known.tenancy)?;
-    if let Some(first) = firsts.before(object, &group) {
+    if let Some(first) = firsts.before(object, &group, known) {
         let text = format!(
-            "the older Subscription {first} already configures {} on {}: delete one of the two, or specify another group",
+            "the older Subscription {first} already configures {} on a topic that {} selects: delete one of the two, or specify another group",
             group.name, spec.topic
         );
         return Err(Outcome::Refused("GroupConflict", text));

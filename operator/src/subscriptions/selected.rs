@@ -147,6 +147,18 @@ fn resolve(object: &Subscription, known: &Known, item: &str) -> Result<String, O
     Ok(prefixed(prefix, item))
 }
 
+/// Returns whether `topic`, the `spec.topic` of another object in the same namespace, can select a
+/// topic that `object` selects too. Items that cannot be resolved select nothing.
+pub(super) fn overlaps(object: &Subscription, topic: &str, known: &Known) -> bool {
+    let selector = |text: &str| {
+        let items = text.split(',');
+        let items = items.filter_map(|item| resolve(object, known, item).ok());
+        items.collect::<Vec<_>>().join(",").parse::<Selector>().ok()
+    };
+    let both = selector(&object.spec.topic).zip(selector(topic));
+    both.is_some_and(|(own, other)| own.overlaps(&other))
+}
+
 fn not_granted(text: &str) -> Outcome {
     Outcome::Refused("NotGranted", text.to_owned())
 }

@@ -148,6 +148,7 @@ fn of_two_objects_of_one_group_and_topic_the_older_one_counts() {
                             name: object.group().to_owned(),
                             ..Group::default()
                         },
+                        &Known::default(),
                     )
                     .map(str::to_owned)
             })
@@ -176,6 +177,31 @@ fn of_two_objects_of_one_group_and_topic_the_older_one_counts() {
         [None, None, None, None],
         "that is another topic"
     );
+}
+
+#[test]
+fn of_two_objects_whose_selectors_overlap_the_younger_one_is_refused() {
+    let known = owned(&[("eu", "orders.eu"), ("mail", "mail")]);
+    for (first, second, conflicts) in [
+        ("orders.*", "eu", true),
+        ("eu", "orders.*", true),
+        ("orders.*", "*.us", true),
+        ("mail,eu", "mail", true),
+        ("orders.*", "mail", false),
+        ("orders.*", "offers.*", false),
+    ] {
+        let objects = [
+            subscription("older", 1, &json!({"topic": first, "group": "g"})),
+            subscription("newer", 2, &json!({"topic": second, "group": "g"})),
+        ];
+        let firsts = Firsts::of(objects.iter(), &Tenancy::default());
+        assert!(plan(&objects[0], &firsts, &known).is_ok(), "{first}");
+
+        let planned = plan(&objects[1], &firsts, &known);
+        let reason = planned.is_err().then(|| refused(planned).0);
+        let expected = conflicts.then_some("GroupConflict");
+        assert_eq!(reason, expected, "{first} {second}");
+    }
 }
 
 #[test]
