@@ -301,7 +301,14 @@ pub(crate) fn group(error: &GroupError) -> ServiceError {
             );
             ServiceError::new(ProblemCode::GroupBusy, detail).retry_after_ms(1_000)
         }
-        GroupError::Full => ServiceError::new(ProblemCode::GroupBusy, text).retry_after_ms(1_000),
+        GroupError::Full => {
+            let detail = format!(
+                "{text}: its memberships, one for each member and topic, may take {} KiB in total; \
+                 use fewer members, fewer topics or shorter consumer ids",
+                pubsub_core::limits::GROUP_RECORD_BYTES_MAX / 2 / 1_024
+            );
+            ServiceError::new(ProblemCode::GroupBusy, detail).retry_after_ms(1_000)
+        }
         GroupError::Fenced
         | GroupError::UnknownMember
         | GroupError::Rebalancing

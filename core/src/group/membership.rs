@@ -37,6 +37,10 @@ pub(super) struct Membership {
     /// Whether the membership has changed since its log record was written.
     #[serde(skip)]
     pub(super) changed: bool,
+    /// The last epoch in which a selector's reader did not fit. Such a reader asks again for each
+    /// of its topics in every poll, and measuring the group each time would occupy the coordinator.
+    #[serde(skip)]
+    full_in_epoch: Option<u64>,
 }
 
 /// The state of a Kafka member that is common to all its topics.
@@ -376,6 +380,10 @@ impl Membership {
             spread,
             ..
         } = *joining;
+        if spread && self.full_in_epoch == Some(self.epoch) {
+            return Err(GroupError::Full);
+        }
+
         let before = self.clone();
         self.begin_epoch(epochs);
         let sharing = self.topics.entry(topic).or_default();
@@ -396,6 +404,9 @@ impl Membership {
         // as the target.
         if self.bytes() > GROUP_RECORD_BYTES_MAX / 2 {
             *self = before;
+            if spread {
+                self.full_in_epoch = Some(self.epoch);
+            }
             return Err(GroupError::Full);
         }
         Ok(())

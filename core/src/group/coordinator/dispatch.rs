@@ -121,6 +121,7 @@ impl Groups {
         };
 
         let changes = self.next.records.len() > records_before;
+        self.next.drop_replaced_membership();
         self.next.replies.push(HeldReply {
             ticket,
             result,

@@ -4,7 +4,7 @@
 
 use super::Action;
 use crate::control::Ticket;
-use crate::group::records::Record;
+use crate::group::records::{Key, Record};
 use crate::group::transactions::Ending;
 use crate::group::work::DeadLetter;
 use crate::group::{GroupError, GroupReply};
@@ -36,6 +36,19 @@ impl Round {
             && self.replies.is_empty()
             && self.dead_letters.is_empty()
             && self.endings.is_empty()
+    }
+
+    /// Drops the last record but one if the last record replaces it with a newer membership of the
+    /// same group. A reader of many topics joins them one by one, and each join stores the whole
+    /// group. A tombstone replaces nothing, because the record before it has the highest epoch.
+    pub(super) fn drop_replaced_membership(&mut self) {
+        if let [.., (older, Some(_)), (newer, Some(_))] = self.records.as_slice()
+            && older == newer
+            && matches!(Key::parse(newer), Some(Key::Group(_)))
+        {
+            let index = self.records.len() - 2;
+            self.records.remove(index);
+        }
     }
 
     /// Queues the response to an idempotent request, to be sent when the round completes. If the

@@ -567,6 +567,23 @@ fn an_answer_waits_for_the_append_that_holds_what_it_says() {
 }
 
 #[test]
+fn joins_that_share_an_append_store_their_group_once() {
+    let mut groups = Groups::new();
+    for (ticket, consumer) in (1..).zip(["a", "b", "c", "d"]) {
+        groups.step(0, request(ticket, join(consumer, 4, None, false)));
+    }
+
+    let actions = groups.step(1, SETTLED);
+    let [Action::Reply { .. }, Action::Append { records, .. }] = &actions[..] else {
+        panic!("{actions:?}")
+    };
+    let [(_, Some(stored))] = &records[..] else {
+        panic!("{records:?}")
+    };
+    assert!(String::from_utf8_lossy(stored).contains(r#""d":"#));
+}
+
+#[test]
 fn what_is_asked_during_an_append_shares_the_next_one() {
     let mut groups = Groups::new();
     for ticket in 1..=3 {

@@ -239,6 +239,50 @@ fn a_group_that_does_not_fit_one_record_takes_no_more_members() {
     assert!(length(&membership) < GROUP_RECORD_BYTES_MAX);
 }
 
+#[test]
+fn three_members_fit_in_a_thousand_topics_and_a_refused_one_fits_after_another_leaves() {
+    let topic = |no: u128| TopicId(Uuid::from_u128(no));
+    let join = |membership: &mut Membership, epochs: &mut u64, member: usize, no: u128| {
+        let joining = Joining {
+            consumer: &name(member),
+            topic: topic(no),
+            partitions: 1,
+            standby: true,
+            held: None,
+            anew: false,
+            instance: Some("5f0c8a1e-7b52-4d0e-9c36-2f4a6b8d1e07"),
+            session_ms: None,
+            profile: None,
+            spread: true,
+        };
+        membership.join(0, &joining, epochs).map(drop)
+    };
+    // Copy one topic's state, because each join iterates over all topics.
+    let group_of = |members: usize, epochs: &mut u64| {
+        let mut membership = Membership::default();
+        for member in 0..members {
+            join(&mut membership, epochs, member, 0).unwrap();
+        }
+        let sharing = membership.topics[&topic(0)].clone();
+        let copies = (1..999).map(|no| (topic(no), sharing.clone()));
+        membership.topics.extend(copies);
+        membership
+    };
+
+    let mut epochs = 1_000;
+    let mut three = group_of(3, &mut epochs);
+    for member in 0..3 {
+        assert_eq!(join(&mut three, &mut epochs, member, 999), Ok(()));
+    }
+
+    let mut five = group_of(5, &mut epochs);
+    for _ in 0..2 {
+        assert_eq!(join(&mut five, &mut epochs, 0, 999), Err(GroupError::Full));
+    }
+    five.leave((&name(4), None), None, &mut epochs);
+    assert_eq!(join(&mut five, &mut epochs, 0, 999), Ok(()));
+}
+
 /// A group for testing two consumer processes that use the same member name.
 struct Namesakes {
     membership: Membership,
