@@ -7,18 +7,17 @@ use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::topics::Topic;
 use pubsub_core::access::{Action, What};
 use pubsub_core::feature::Feature;
-use pubsub_core::group::selectors::{Operation, Outcome, SELECTORS_MAX};
+use pubsub_core::group::selectors::{Matches, Operation, Outcome, SELECTORS_MAX};
 use pubsub_core::group::work::SettingsChange;
 use pubsub_core::group::{Reader, requests};
-use pubsub_core::ids::TopicId;
 use pubsub_core::selector::Selector;
 use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::work::SelectorStatus;
-use std::collections::BTreeSet;
 
 impl Service {
-    /// Returns the topics that matched when `reader` first used `selector`. If this is the first
-    /// time, stores `topics` as those. The caller must have authorized the use of the group.
+    /// Returns the topics that matched when `reader` first used `selector`, with their numbers of
+    /// partitions at that time. If this is the first time, stores `topics` as those. The caller
+    /// must have authorized the use of the group.
     ///
     /// An anonymous reader has no identity to store them under, so for it this is always the first
     /// time.
@@ -31,16 +30,16 @@ impl Service {
         reader: &Reader,
         selector: &Selector,
         topics: &[Topic],
-    ) -> ServiceResult<BTreeSet<TopicId>> {
-        let ids: Vec<TopicId> = topics.iter().map(|topic| topic.id).collect();
+    ) -> ServiceResult<Matches> {
+        let now: Matches = topics.iter().map(|it| (it.id, it.partitions())).collect();
         if *reader == Reader::Anonymous {
-            return Ok(ids.into_iter().collect());
+            return Ok(now);
         }
         self.allow_selectors().await?;
 
         let scoped = cx.own_consumer(reader)?;
         let reader = scoped.map_or_else(|| reader.clone(), Reader::Consumer);
-        let request = requests::selector(reader, selector.clone(), Operation::FirstMatches(ids));
+        let request = requests::selector(reader, selector.clone(), Operation::FirstMatches(now));
         match self.group(request, coordinator_deadline()).await? {
             Outcome::FirstMatches(first) => Ok(first),
             other => Err(refusal(&other)),

@@ -23,6 +23,7 @@ use from_log::LastRead;
 use lanes::{Lane, Lanes};
 use pubsub_core::filter::Filter;
 use pubsub_core::group::Reader;
+use pubsub_core::group::selectors::Matches;
 use pubsub_core::group::stream::{Commits, EventId, Rebalanced};
 use pubsub_core::ids::TopicPartition;
 use pubsub_core::limits::PUBLISH_TIMEOUT_MS_DEFAULT;
@@ -31,7 +32,6 @@ use pubsub_core::position::Position;
 use pubsub_core::quota::Rate;
 use pubsub_core::selector::Selector;
 use pubsub_core::tail::Entry;
-use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -319,9 +319,8 @@ async fn select_first(
     let topics = &selection.topics;
 
     let first_topics = match reader {
-        _ if wanted.start == Start::Earliest => BTreeSet::new(),
-        Reader::Anonymous if resumed.is_some() => BTreeSet::new(),
-        Reader::Anonymous => topics.iter().map(|topic| topic.id).collect(),
+        _ if wanted.start == Start::Earliest => Matches::new(),
+        Reader::Anonymous if resumed.is_some() => Matches::new(),
         _ => service.first_matches(cx, reader, &selector, topics).await?,
     };
 

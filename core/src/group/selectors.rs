@@ -7,10 +7,13 @@ use super::work::{SettingsChange, Take, Worked, hash_of_key};
 use crate::ids::{Offset, TopicId, TopicName};
 use crate::selector::Selector;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 /// How many selectors a group or consumer can store. Each can list a thousand topics.
 pub const SELECTORS_MAX: usize = 32;
+
+/// The topics that a selector matches, each with its number of partitions.
+pub type Matches = BTreeMap<TopicId, u32>;
 
 /// What a reader requests for a selector.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,7 +24,7 @@ pub enum Operation {
     /// Stores default settings, and applies them to the topics that match now.
     Configure(Box<Configure>),
     /// Stores the selector with the topics that match now, unless it is already stored.
-    FirstMatches(Vec<TopicId>),
+    FirstMatches(Matches),
 }
 
 /// A worker's request for the jobs of several topics.
@@ -58,6 +61,7 @@ pub struct Configure {
 pub struct Target {
     pub topic: TopicId,
     pub name: TopicName,
+    pub partitions: u32,
     /// The end offset of each partition, if the group is to start there.
     pub ends: Option<Vec<Offset>>,
 }
@@ -74,7 +78,7 @@ pub enum Outcome {
     /// The settings are stored, and apply to all targets but the listed ones.
     Configured(Vec<(TopicName, LeftOut)>),
     /// The topics that matched when the selector was stored.
-    FirstMatches(BTreeSet<TopicId>),
+    FirstMatches(Matches),
     /// Nothing was stored, because the reader has too many selectors.
     TooManySelectors,
 }

@@ -2,6 +2,7 @@
 
 mod clients;
 mod filters;
+mod scale;
 mod streams;
 
 use anyhow::ensure;
@@ -43,6 +44,15 @@ async fn create(cluster: &Arc<Cluster>, name: &str, query: &str) -> Topic {
 async fn delete(cluster: &Cluster, name: &str) {
     let url = format!("{}/admin/topics/{name}", cluster.url(1));
     Http::new().delete(&url).await.unwrap().expect(200);
+}
+
+/// Adds a second partition to a topic, and publishes `added` to it through broker 1.
+async fn add_partition(cluster: &Cluster, topic: &Topic) {
+    let url = format!("{}/admin/topics/{}", cluster.url(1), topic.name);
+    let grow = Content::json(json!({"partitions": 2}).to_string());
+    let grown = Http::new().send("PATCH", &url, grow).await;
+    grown.unwrap().expect(200);
+    publish(topic, "?partition=1", json!({"value": "added"})).await;
 }
 
 async fn get(cluster: &Cluster, via: u32, path: &str) -> Answer {
@@ -184,11 +194,7 @@ async fn later_topics_and_partitions_are_read_from_their_start_despite_latest() 
     let page = poll(&cluster, 1, &after(&query, &page)).await;
     assert_eq!(each(&page, "value"), ["again"]);
 
-    let url = format!("{}/admin/topics/{}", cluster.url(1), old.name);
-    let grow = Content::json(json!({"partitions": 2}).to_string());
-    let grown = Http::new().send("PATCH", &url, grow).await;
-    grown.unwrap().expect(200);
-    publish(&old, "?partition=1", json!({"value": "added"})).await;
+    add_partition(&cluster, &old).await;
     let page = poll(&cluster, 1, &after(&query, &page)).await;
     assert_eq!(each(&page, "value"), ["added"]);
 }
@@ -211,6 +217,21 @@ async fn a_group_that_starts_at_latest_skips_nothing_after_a_restart() {
     let mut values = each(&poll(&cluster, 2, &query).await, "value");
     values.sort_by_key(Value::to_string);
     assert_eq!(values, ["new", "old"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_member_reads_an_added_partition_from_its_start_despite_latest() {
+    let cluster = CLUSTER.get().await;
+    let prefix = unique("added");
+    let topic = create(&cluster, &format!("{prefix}.a"), "rf=3").await;
+    topic.publish(1, "skipped").await;
+    let query = format!("topics={prefix}.*&from=latest&group_id={prefix}");
+    poll(&cluster, 1, &format!("{query}&consumer_id=a&timeout_ms=0")).await;
+
+    // The second member gets only the new partition, so it sees no commit of the group.
+    add_partition(&cluster, &topic).await;
+    let page = poll(&cluster, 1, &format!("{query}&consumer_id=b")).await;
+    assert_eq!(each(&page, "value"), ["added"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,12 +8,13 @@ use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::fetch::{Cursor, candidates, nobody};
 use crate::service::groups::{behind, check_end};
 use crate::service::topics::Topic;
+use pubsub_core::group::selectors::Matches;
 use pubsub_core::group::{CommitOffset, Joined, Reader};
 use pubsub_core::ids::{Offset, TopicId, TopicPartition};
 use pubsub_core::peer::Start;
 use pubsub_core::position::{Position, Resume};
 use pubsub_core::selector::Selector;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
@@ -72,15 +73,16 @@ impl SelectedReader<'_> {
         let mut assignment = Assignment::default();
         let mut unstarted = Vec::new();
         for (topic, reply) in replies {
-            // A reader that has committed in a topic, but not in all its partitions, was started
-            // before those partitions were added. `from` would skip their first records.
+            // A reader may have committed in a topic before it used this selector. The partitions
+            // without a commit were added since then, and `from` would skip their first records.
             let has_begun = reply.as_ref().is_ok_and(|it| !it.positioned.is_empty());
-            let from_applies = first_matches.contains(&topic.id) && !(is_first && has_begun);
+            let first_count = first_matches.get(&topic.id).copied().unwrap_or(0);
+            let from_applies = |partition: u32| partition < first_count && !(is_first && has_begun);
             let start_of = |partition: u32| match before.start(topic.id, partition) {
                 Resume::At(offset) => Some(offset),
-                Resume::Unresolved if from_applies => None,
+                Resume::Unresolved if from_applies(partition) => None,
                 // A reader that has just begun knows no partition yet.
-                Resume::New if from_applies && is_first => None,
+                Resume::New if from_applies(partition) && is_first => None,
                 Resume::Unresolved | Resume::New => Some(0),
             };
             for partition in 0..topic.partitions() {
@@ -126,16 +128,13 @@ impl SelectedReader<'_> {
         self.who.reader != Reader::Anonymous && self.from != Start::Earliest
     }
 
-    /// Returns the topics in which `from` applies to partitions that have no start offset yet.
-    async fn first_matches(&self, topics: &[Topic]) -> ServiceResult<BTreeSet<TopicId>> {
-        let reader = &self.who.reader;
+    /// Returns the partitions to which `from` applies if they have no start offset yet.
+    async fn first_matches(&self, topics: &[Topic]) -> ServiceResult<Matches> {
         if self.from == Start::Earliest {
-            return Ok(BTreeSet::new());
-        }
-        if *reader == Reader::Anonymous {
-            return Ok(topics.iter().map(|topic| topic.id).collect());
+            return Ok(Matches::new());
         }
 
+        let reader = &self.who.reader;
         self.service
             .first_matches(self.cx, reader, self.selector, topics)
             .await

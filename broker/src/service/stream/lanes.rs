@@ -5,11 +5,12 @@ use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::selection::Selection;
 use crate::service::topics::Topic;
 use pubsub_core::group::Reader;
+use pubsub_core::group::selectors::Matches;
 use pubsub_core::group::stream::{Commits, EventId, Stream};
 use pubsub_core::ids::{Offset, TopicId, TopicPartition};
 use pubsub_core::position::{Position, Resume};
 use pubsub_core::selector::Selector;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::ops::{Deref, DerefMut};
 
@@ -65,8 +66,8 @@ pub(super) struct Selected {
     pub(super) version: Option<u64>,
     /// The position at which the client resumed. It may have topics that this broker does not know.
     resumed: Position,
-    /// The topics to which `from` applies. All others are read from their start.
-    first_topics: BTreeSet<TopicId>,
+    /// The partitions to which `from` applies. All others are read from their start.
+    first_topics: Matches,
 }
 
 impl Selected {
@@ -83,10 +84,11 @@ impl Selected {
         }
 
         // `from` applies to this many partitions, and the others are read from their start.
-        let partitions = match (self.first_topics.contains(&topic.id), commits) {
-            (true, _) if known_partitions == 0 => topic.partitions(),
-            (true, _) | (false, Commits::Never) => known_partitions,
-            (false, Commits::Auto | Commits::Manual) => 0,
+        let partitions = match (self.first_topics.get(&topic.id).copied(), commits) {
+            (Some(first), _) if known_partitions == 0 => first,
+            (Some(first), _) => first.min(known_partitions),
+            (None, Commits::Never) => known_partitions,
+            (None, Commits::Auto | Commits::Manual) => 0,
         };
         let stream = Stream::new(topic.id, partitions, commits, last_received);
         Lane::new(topic, stream)
@@ -134,7 +136,7 @@ impl Lanes {
     pub(super) fn of_selector(
         selector: Selector,
         resumed: Position,
-        first_topics: BTreeSet<TopicId>,
+        first_topics: Matches,
     ) -> Self {
         let selected = Selected {
             selector,

@@ -40,8 +40,7 @@ impl Groups {
                 self.configure_selector(group, selector, *request)
             }
             (Operation::Take(_) | Operation::Configure(_), None) => Err(GroupError::NotFound),
-            (Operation::FirstMatches(topics), _) => {
-                let matches = topics.into_iter().collect();
+            (Operation::FirstMatches(matches), _) => {
                 let log = &mut self.next.records;
                 log.extend(self.selectors.evict(&self.positions));
                 let stored = self.selectors.store(reader, selector, matches, None, log);
@@ -146,7 +145,7 @@ impl Groups {
         self.require_known(targets.iter().map(|target| target.topic))?;
 
         let reader = Reader::Group(group.clone());
-        let matches = targets.iter().map(|target| target.topic).collect();
+        let matches = targets.iter().map(|it| (it.topic, it.partitions)).collect();
         let log = &mut self.next.records;
         let defaults = Some(change.clone());
         let Some(stored) = self
@@ -158,7 +157,10 @@ impl Groups {
 
         let destinations = self.destinations(group, targets.iter().map(|target| &target.name));
         let mut left_out = Vec::new();
-        for Target { topic, name, ends } in targets {
+        for Target {
+            topic, name, ends, ..
+        } in targets
+        {
             if !selects(selector, &name, &destinations) {
                 continue;
             }
@@ -170,7 +172,12 @@ impl Groups {
             }
 
             let begin = match ends {
-                Some(ends) => stored.first.contains(&topic).then_some(Begin::Ends(ends)),
+                Some(ends) => stored.first.get(&topic).map(|count| {
+                    // Partitions that were added since then start at their first record.
+                    let numbered = (0_u32..).zip(ends);
+                    let starts = numbered.map(|(no, end)| if no < *count { end } else { 0 });
+                    Begin::Ends(starts.collect())
+                }),
                 None => change.begin.clone(),
             };
             let own = SettingsChange {

@@ -3,12 +3,12 @@
 use crate::group::Reader;
 use crate::group::positions::Positions;
 use crate::group::records::{self, Record};
-use crate::group::selectors::SELECTORS_MAX;
+use crate::group::selectors::{Matches, SELECTORS_MAX};
 use crate::group::work::SettingsChange;
-use crate::ids::{GroupId, TopicId};
+use crate::ids::GroupId;
 use crate::selector::Selector;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// The summed [`Stored::weight`], about 16 MiB, above which a coordinator drops the selectors of
 /// consumers without committed offsets. All other readers count against their tenant's quota.
@@ -28,8 +28,9 @@ pub(super) struct Selectors {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Stored {
-    /// The topics that matched when the selector was stored. Only they may start at their end (W6).
-    pub(super) first: BTreeSet<TopicId>,
+    /// The partitions that matched when the selector was stored. Only they may start at their end
+    /// (W6).
+    pub(super) first: Matches,
     /// All changes to the selector's settings, combined.
     defaults: SettingsChange,
     /// Orders a reader's selectors by when they were stored.
@@ -67,7 +68,7 @@ impl Selectors {
         &mut self,
         reader: &Reader,
         selector: &Selector,
-        matches: BTreeSet<TopicId>,
+        matches: Matches,
         change: Option<SettingsChange>,
         log: &mut Vec<Record>,
     ) -> Option<Stored> {

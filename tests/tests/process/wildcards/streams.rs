@@ -1,6 +1,6 @@
 //! Streams of the topics that a selector matches.
 
-use super::{CLUSTER, TIMEOUT, create, delete, get, publish};
+use super::{CLUSTER, TIMEOUT, add_partition, create, delete, get, poll, publish};
 use pubsub_tests::cluster::Cluster;
 use pubsub_tests::cluster::await_condition::scaled;
 use pubsub_tests::cluster::topic::unique;
@@ -67,6 +67,20 @@ async fn a_stream_reads_later_and_recreated_topics_from_their_start() {
 async fn a_members_stream_reads_later_and_recreated_topics_from_their_start() {
     let prefix = unique("member");
     follow_changing_topics(&prefix, &format!("group_id={prefix}&consumer_id=c")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_consumer_without_an_event_id_reads_an_added_partition_from_its_start() {
+    let cluster = CLUSTER.get().await;
+    let prefix = unique("stored");
+    let topic = create(&cluster, &format!("{prefix}.a"), "rf=3").await;
+    topic.publish(1, "skipped").await;
+    let query = format!("topics={prefix}.*&from=latest&consumer_id={prefix}");
+    poll(&cluster, 1, &format!("{query}&timeout_ms=0")).await;
+
+    add_partition(&cluster, &topic).await;
+    let mut stream = open(&cluster, 1, &query, "").await;
+    assert_eq!(receive(&mut stream, 1).await, ["a: added"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

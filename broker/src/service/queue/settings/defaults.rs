@@ -111,6 +111,7 @@ async fn target(service: &Service, topic: &Topic, from: Option<BeginAt>) -> Serv
     Ok(Target {
         topic: topic.id,
         name: topic.name.clone(),
+        partitions: topic.partitions(),
         ends,
     })
 }

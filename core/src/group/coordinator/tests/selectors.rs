@@ -178,6 +178,7 @@ impl Site {
         let target = |topic: &usize| Target {
             topic: id(*topic),
             name: topic_name(*topic),
+            partitions: 1,
             ends: is_latest.then(|| vec![self.ends[*topic]]),
         };
         let targets = topics.iter().map(target).collect();
@@ -307,6 +308,31 @@ fn a_later_topic_gets_the_defaults_and_starts_at_its_beginning() {
 }
 
 #[test]
+fn a_queue_does_not_start_at_the_end_of_a_partition_that_was_added_later() {
+    let mut site = with_ends([4, 0, 0, 0]);
+    site.outcome("jobs.*", Operation::FirstMatches([(id(0), 1)].into()));
+
+    let change = SettingsChange {
+        begin: Some(Begin::Ends(vec![])),
+        ..SettingsChange::default()
+    };
+    let targets = vec![Target {
+        topic: id(0),
+        name: topic_name(0),
+        partitions: 2,
+        ends: Some(vec![4, 9]),
+    }];
+    let configure = Box::new(Configure { change, targets });
+    site.outcome("jobs.*", Operation::Configure(configure));
+
+    let joined = site.ask(join("reader", 2, None, false));
+    let Ok(GroupReply::Joined(joined)) = joined else {
+        panic!("{joined:?}")
+    };
+    assert_eq!(joined.partitions, [(0, 3), (1, -1)]);
+}
+
+#[test]
 fn a_pattern_leaves_out_own_dead_letters_and_consumed_topics() {
     let mut site = with_ends([1, 0, 0, 1]);
     site.world.join_with(0, "reader", 1, None).unwrap();
@@ -325,13 +351,15 @@ fn a_pattern_leaves_out_own_dead_letters_and_consumed_topics() {
 #[test]
 fn selectors_are_bounded_and_deleted_with_their_group() {
     let mut site = Site::default();
-    let first = |topic: usize| Outcome::FirstMatches([id(topic)].into());
-    let matches = |topic: usize| Operation::FirstMatches(vec![id(topic)]);
+    let first = |topic: usize| Outcome::FirstMatches([(id(topic), 1)].into());
+    let matches = |topic: usize| Operation::FirstMatches([(id(topic), 1)].into());
     for number in 0..SELECTORS_MAX {
         assert_eq!(site.outcome(&format!("{number}*"), matches(0)), first(0));
     }
     site.fail_over();
     assert_eq!(site.outcome("0*", matches(1)), first(0));
+    let grown = Operation::FirstMatches([(id(0), 2)].into());
+    assert_eq!(site.outcome("0*", grown), first(0));
     assert_eq!(site.outcome("*", matches(1)), Outcome::TooManySelectors);
 
     site.ask(GroupRequest::Delete { group: group() }).unwrap();
@@ -343,7 +371,7 @@ fn selectors_are_bounded_and_deleted_with_their_group() {
 #[test]
 fn a_group_with_nothing_but_a_selector_expires() {
     let mut site = Site::default();
-    site.outcome("jobs.*", Operation::FirstMatches(vec![]));
+    site.outcome("jobs.*", Operation::FirstMatches([].into()));
     let mut image = Image::genesis(ClusterId(Uuid::nil()), ControllerEpoch(1), BTreeMap::new());
     image.feature_level = 9;
     site.world.step(0, Input::Metadata(Arc::new(image)));
