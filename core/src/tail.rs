@@ -113,7 +113,8 @@ struct Arrival {
 }
 
 struct Subscriber<W> {
-    filter: Arc<Filter>,
+    /// `None` if every record matches, which saves a broadcast one memory access per subscriber.
+    filter: Option<Arc<Filter>>,
     key_mask: u64,
     waker: W,
     /// The partitions in which the subscriber is not at the end, each with its next offset.
@@ -121,6 +122,12 @@ struct Subscriber<W> {
 }
 
 impl<W: Clone> Subscriber<W> {
+    fn wants(&self, entry: &Entry) -> bool {
+        self.filter
+            .as_ref()
+            .is_none_or(|filter| entry.matches(filter))
+    }
+
     fn pending_in(&self, partition: u32) -> Option<Offset> {
         let found = self.pending.iter().find(|(number, _)| *number == partition);
         found.map(|(_, offset)| *offset)
@@ -129,7 +136,7 @@ impl<W: Clone> Subscriber<W> {
     /// Notes the first of `entries` that matches, unless an earlier record is still pending.
     fn offer(&mut self, partition: u32, entries: &[Arc<Entry>], woken: &mut Vec<W>) {
         if self.pending_in(partition).is_none()
-            && let Some(entry) = entries.iter().find(|entry| entry.matches(&self.filter))
+            && let Some(entry) = entries.iter().find(|entry| self.wants(entry))
         {
             if self.pending.is_empty() {
                 woken.push(self.waker.clone());
@@ -237,7 +244,7 @@ impl<W: Clone> Tail<W> {
         self.index.insert(id, &filter);
         self.subscribers[id.0] = Some(Subscriber {
             key_mask: key_mask(&filter),
-            filter,
+            filter: Some(filter).filter(|filter| !filter.is_empty()),
             waker,
             pending,
         });
@@ -247,7 +254,8 @@ impl<W: Clone> Tail<W> {
     /// Removes a subscriber.
     pub fn unsubscribe(&mut self, id: SubscriberId) {
         if let Some(subscriber) = self.subscribers[id.0].take() {
-            self.index.remove(id, &subscriber.filter);
+            self.index
+                .remove(id, &subscriber.filter.unwrap_or_default());
             self.free_ids.push(id);
         }
     }
@@ -378,7 +386,7 @@ impl<W: Clone> Tail<W> {
             subscriber.pending.pop_front();
             let entries = window.entries.range(window.index_of(next)..);
             let candidates = entries.filter(|(bit, _)| bit & subscriber.key_mask != 0);
-            for (_, entry) in candidates.filter(|(_, entry)| entry.matches(&subscriber.filter)) {
+            for (_, entry) in candidates.filter(|(_, entry)| subscriber.wants(entry)) {
                 if !fits(entry) {
                     subscriber.pending.push_back((partition, entry.offset));
                     return Ok(true);

@@ -185,7 +185,9 @@ impl Follower {
     /// # Errors
     /// Any error ends the stream.
     pub(crate) async fn next(&mut self) -> ServiceResult<Option<Event>> {
-        if self.service.is_stopping() {
+        // The tails close when the broker stops. Deliveries skip this check, which takes a lock.
+        let is_delivery = self.at_tail.as_ref().is_some_and(AtTail::may_have_records);
+        if !is_delivery && self.service.is_stopping() {
             return Ok(None);
         }
         if self.must_select_again() {

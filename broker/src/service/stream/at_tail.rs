@@ -39,6 +39,12 @@ pub(super) struct AtTail {
     next_lane: usize,
 }
 
+impl AtTail {
+    pub(super) fn may_have_records(&self) -> bool {
+        self.may_have_records
+    }
+}
+
 impl Follower {
     /// Waits until [`Self::next`] may have an event, if the stream is at the tails.
     ///
@@ -165,7 +171,7 @@ impl Follower {
     }
 
     pub(super) async fn next_from_tails(&mut self) -> ServiceResult<Event> {
-        if !self.at_tail.as_ref().is_some_and(|it| it.may_have_records) {
+        if !self.at_tail.as_ref().is_some_and(AtTail::may_have_records) {
             return Ok(Event::Nothing);
         }
 
@@ -174,6 +180,9 @@ impl Follower {
             let allowed_at = Instant::now() + Duration::from_millis(exceeded.wait_ms);
             let until = allowed_at.min(self.control_at);
             Box::pin(self.service.wait_out(&exceeded, until)).await;
+            if self.service.is_stopping() {
+                self.leave_tails();
+            }
             return Ok(Event::Nothing);
         }
 
