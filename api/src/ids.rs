@@ -211,7 +211,7 @@ macro_rules! name {
 }
 
 name!(
-    /// A topic's name: 1 to 249 characters of `[A-Za-z0-9._-]`, not `.` or `..`. Names starting with `__` are internal.
+    /// A topic's name: 1 to 249 characters of `[A-Za-z0-9._-]`, not `.` or `..`. See [`is_reserved_topic`] for reserved names.
     TopicName, "topic name", check_topic_name
 );
 name!(
@@ -252,10 +252,27 @@ fn check_free_name(kind: &'static str, text: &str) -> Result<(), InvalidName> {
 }
 
 impl TopicName {
-    /// Returns whether this is an internal topic, which clients cannot publish to or delete.
+    /// Returns whether this name is reserved for an internal topic, which clients cannot create,
+    /// publish to or delete. See [`is_reserved_topic`].
     pub fn is_internal(&self) -> bool {
-        self.0.starts_with("__")
+        is_reserved_topic(&self.0)
     }
+}
+
+/// Returns whether a name is reserved for an internal topic: one of Pubsub's, one of Kafka's, or a
+/// future one, which will start with `__pubsub`. The names of their dead-letter topics are reserved
+/// too.
+pub fn is_reserved_topic(name: &str) -> bool {
+    const RESERVED: [&str; 6] = [
+        crate::limits::GROUPS_TOPIC,
+        crate::limits::DELAY_TOPIC,
+        "__cluster_metadata",
+        "__consumer_offsets",
+        "__share_group_state",
+        "__transaction_state",
+    ];
+
+    name.starts_with("__pubsub") || RESERVED.contains(&name.trim_end_matches(".dead"))
 }
 
 /// The owner of a set of committed offsets.

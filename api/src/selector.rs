@@ -1,7 +1,7 @@
 //! Selectors, which choose several topics by name or pattern.
 
 use crate::access::DEAD_LETTERS;
-use crate::ids::TopicName;
+use crate::ids::{TopicName, is_reserved_topic};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
@@ -58,7 +58,8 @@ fn item_matches(item: &str, topic: &str) -> bool {
     let Some((prefix, rest)) = item.split_once('*') else {
         return item == topic;
     };
-    if topic.starts_with("__") || (topic.ends_with(DEAD_LETTERS) && !item.ends_with(DEAD_LETTERS)) {
+    let skips_dead_letters = topic.ends_with(DEAD_LETTERS) && !item.ends_with(DEAD_LETTERS);
+    if is_reserved_topic(topic) || skips_dead_letters {
         return false;
     }
 
@@ -134,6 +135,9 @@ mod tests {
             ("orders.*.dead", "orders.eu.dead", Some(0)),
             ("orders.*,orders.dead", "orders.dead", Some(1)),
             ("*,__*", "__groups", None),
+            ("*.dead", "__groups.dead", None),
+            ("*", "__pubsub_next", None),
+            ("*", "__debezium-heartbeat.x", Some(0)),
         ] {
             let parsed: Selector = selector.parse().unwrap();
             assert_eq!(parsed.rank(topic), rank, "{selector} {topic}");

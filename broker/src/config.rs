@@ -70,6 +70,9 @@ pub struct Args {
     /// Create a missing topic when a Kafka client that may manage it asks for its metadata.
     #[arg(long, env = "PUBSUB_KAFKA_AUTO_CREATE_TOPICS")]
     kafka_auto_create_topics: bool,
+    /// Number of partitions of a topic that a Kafka client creates without specifying one (Kafka's num.partitions).
+    #[arg(long, env = "PUBSUB_KAFKA_NUM_PARTITIONS", default_value = "1", value_parser = clap::value_parser!(u32).range(1..=i64::from(pubsub_core::limits::PARTITIONS_MAX)))]
+    kafka_num_partitions: u32,
     /// Advertised URL of the client listener [default: http://HOST:PORT].
     #[arg(long, env = "BROKER_API_BASE")]
     api_base: Option<String>,
@@ -234,6 +237,8 @@ pub struct Config {
     pub kafka_outside_advertised: Option<String>,
     /// Whether a Kafka client's metadata request creates a missing topic.
     pub kafka_auto_create_topics: bool,
+    /// The default number of partitions of a topic that a Kafka client creates.
+    pub kafka_num_partitions: u32,
     /// The URL of the client listener. With `None`, it is derived from the bound address.
     pub api_base: Option<String>,
     /// The URL of the peer listener. With `None`, it is derived from the bound address.
@@ -405,6 +410,7 @@ impl Args {
             kafka_addr: self.kafka_port.map(|port| (self.http_host, port)),
             kafka_if_free: self.kafka_if_free,
             kafka_auto_create_topics: self.kafka_auto_create_topics,
+            kafka_num_partitions: self.kafka_num_partitions,
             kafka_advertised: self.kafka_advertised.filter(|address| !address.is_empty()),
             kafka_outside_addr: self.kafka_outside_port.map(|port| (self.http_host, port)),
             kafka_outside_advertised: self

@@ -73,6 +73,8 @@ pub(crate) struct Kafka {
     outside: Option<Node>,
     /// Whether `Metadata` requests create the topics that they name.
     auto_creates_topics: bool,
+    /// The number of partitions of a new topic whose creator specifies none.
+    default_partitions: u32,
 }
 
 impl Kafka {
@@ -82,6 +84,14 @@ impl Kafka {
             started: Instant::now(),
             outside: None,
             auto_creates_topics,
+            default_partitions: 1,
+        }
+    }
+
+    pub(crate) fn with_default_partitions(self, default_partitions: u32) -> Self {
+        Self {
+            default_partitions,
+            ..self
         }
     }
 

@@ -291,6 +291,8 @@ kafka:
   enabled: false
   # Create a missing topic when a Kafka client that may manage it asks for its metadata.
   autoCreateTopics: false
+  # Number of partitions of a topic that a Kafka client creates without specifying one (Kafka's num.partitions).
+  numPartitions: 1
   # appProtocol of the Kafka ports in all Services, e.g. tcp.
   appProtocol: ""
   # A separate Service, whose name ends in -kafka, for clients that can reach only one address, such as those outside the cluster.

@@ -88,7 +88,7 @@ pub(crate) struct RestoreArgs {
 
 fn topic_name(text: &str) -> Result<String, String> {
     match TopicName::try_from(text) {
-        Ok(name) if name.is_internal() => Err("names that start with __ are reserved".to_owned()),
+        Ok(name) if name.is_internal() => Err("the name is reserved".to_owned()),
         Ok(_) => Ok(text.to_owned()),
         Err(error) => Err(error.to_string()),
     }

@@ -63,6 +63,8 @@ pub enum Feature {
     TopicExtras,
     /// Kafka producers can use transactions.
     Transactions,
+    /// A topic's name can start with `__`. Older brokers treat every such topic as internal.
+    UnderscoreTopics,
     /// Brokers accept the one-way messages that are defined in [`crate::peer::notice`].
     Notices,
     /// Brokers respond to [`crate::peer::Request::GroupReports`].
@@ -87,6 +89,11 @@ pub enum Feature {
 }
 
 impl Feature {
+    /// Returns the feature that a new topic needs because of its name, if any.
+    pub fn of_topic_name(name: &str) -> Option<Self> {
+        name.starts_with("__").then_some(Self::UnderscoreTopics)
+    }
+
     /// Returns the lowest feature level that includes this feature.
     pub const fn level(self) -> u16 {
         match self {
@@ -118,6 +125,7 @@ impl Feature {
             | Self::EndUserTokens
             | Self::Notices
             | Self::Selectors
+            | Self::UnderscoreTopics
             | Self::GroupReports
             | Self::GroupRetention
             | Self::ExtendedJobControl

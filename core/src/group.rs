@@ -348,6 +348,10 @@ pub struct Joined {
     pub positioned: Vec<u32>,
     /// The membership ends unless it is renewed within this many milliseconds.
     pub session_timeout_ms: u64,
+    /// Whether a joining Kafka member's assignment still depends on another Kafka member, which
+    /// must release partitions, send a heartbeat or time out.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_waiting: bool,
 }
 
 impl Joined {
@@ -554,6 +558,7 @@ mod tests {
                 .filter_map(|(partition, offset)| offset.map(|_| partition))
                 .collect(),
             session_timeout_ms: 0,
+            is_waiting: false,
         }
     }
 

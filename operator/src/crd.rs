@@ -381,7 +381,7 @@ fn topic_name_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "type": "string",
         "maxLength": 200,
-        "pattern": "^[a-zA-Z0-9.-][a-zA-Z0-9._-]{0,199}$",
+        "pattern": "^[a-zA-Z0-9._-]{1,200}$",
     })
 }
 

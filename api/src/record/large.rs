@@ -100,6 +100,20 @@ impl TopicConfig {
         })
     }
 
+    /// Returns the record limit for a Kafka batch that has `sent_bytes` as sent, and
+    /// `uncompressed_bytes` without compression.
+    ///
+    /// Kafka applies its limit to the compressed batch. The records of a batch that is within the
+    /// limit in that form may therefore be larger.
+    pub fn kafka_record_bytes_max(&self, sent_bytes: usize, uncompressed_bytes: usize) -> usize {
+        let limit = self.record_bytes_max();
+        if sent_bytes <= limit && limit < uncompressed_bytes {
+            crate::limits::LARGE_RECORD_BYTES_MAX
+        } else {
+            limit
+        }
+    }
+
     /// Returns whether the topic's record limit is above the default.
     pub fn allows_large_records(&self) -> bool {
         raises_record_limit(self.max_record_bytes)

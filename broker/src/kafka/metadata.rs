@@ -65,7 +65,8 @@ impl Conversation {
         let kafka = self.kafka.clone();
         let cx = self.cx.clone();
         Ok(deferred(async move {
-            kafka.service.auto_create_topics(&cx, missing).await;
+            let count = kafka.default_partitions;
+            kafka.service.auto_create_topics(&cx, missing, count).await;
             let image = kafka.service.current_image().unwrap_or(image);
             kafka
                 .describe(&cx, &image, &wanted, options)

@@ -19,7 +19,9 @@ use pubsub_core::kafka::answers::{self, Produced};
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::transactions::producer_of;
 use pubsub_core::kafka::{Code, requests};
-use pubsub_core::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, REQUEST_TIMEOUT_MS_MAX};
+use pubsub_core::limits::{
+    BATCH_BYTES_MAX, BATCH_RECORDS_MAX, RECORD_BYTES_MAX, REQUEST_TIMEOUT_MS_MAX,
+};
 use pubsub_core::partition::{Acks, AppendError};
 use pubsub_core::quota::Rate;
 use pubsub_core::record::{Batch, KafkaBatchError, Producer, check_record_size};
@@ -300,13 +302,14 @@ impl Kafka {
 
         check_record_size(
             &topic.name,
-            config.record_bytes_max(),
+            config.kafka_record_bytes_max(records.len(), sizes.uncompressed_bytes),
             sizes.record_bytes_max,
             sizes.key_and_headers_bytes_max,
         )
         .map_err(|why| refused(Code::MessageTooLarge, why))?;
 
-        if sizes.is_large
+        // Brokers below that level cannot read a record above the default limit either.
+        if (sizes.is_large || sizes.record_bytes_max > RECORD_BYTES_MAX)
             && !self
                 .service
                 .await_level(
@@ -317,8 +320,8 @@ impl Kafka {
         {
             let why = format!(
                 "the batch is too large: lower batch.size. A batch can have at most {BATCH_RECORDS_MAX} \
-                 records and {BATCH_BYTES_MAX} bytes until the cluster enables newer features (feature \
-                 level {}), about ten minutes after all brokers are upgraded",
+                 records and {BATCH_BYTES_MAX} bytes, and a record {RECORD_BYTES_MAX} bytes, until the cluster \
+                 enables newer features (feature level {}), about ten minutes after all brokers are upgraded",
                 Feature::LargeKafkaBatches.level()
             );
             return Err(refused(Code::MessageTooLarge, why));

@@ -50,7 +50,8 @@ impl Conversation {
     fn create_topics(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         let (topics, validate_only) = admin::create_topics(request)?;
         let names = topics.iter().map(|topic| topic.name.to_owned());
-        let topics: Vec<_> = names.zip(admin::creations(&topics)).collect();
+        let creations = admin::creations(&topics, self.kafka.default_partitions);
+        let topics: Vec<_> = names.zip(creations).collect();
         let (service, cx) = self.caller();
         Ok(deferred(async move {
             let mut all = Vec::with_capacity(topics.len());
@@ -118,6 +119,7 @@ impl Conversation {
             OF_BROKER if name == own_id.to_string() => Ok(Config::of_broker(
                 own_id,
                 service.default_replication_factor(),
+                self.kafka.default_partitions,
                 self.kafka.auto_creates_topics,
             )),
             // An empty resource name refers to the cluster-wide dynamic broker settings. Pubsub

@@ -271,6 +271,12 @@ impl Service {
         if retention_groups(change).is_some() {
             return Some(Feature::GroupRetention);
         }
+        if let Change::Topic { name, change, .. } = change
+            && matches!(**change, TopicChange::Create { .. })
+            && let Some(feature) = Feature::of_topic_name(name.as_str())
+        {
+            return Some(feature);
+        }
 
         let (name, change) = match change {
             Change::Topic { extras, .. } if !extras.is_empty() => {
@@ -622,7 +628,7 @@ pub(crate) fn named(name: String, place: &str) -> ServiceResult<TopicName> {
 pub(crate) fn changeable(name: String, place: &str) -> ServiceResult<TopicName> {
     let name = named(name, place)?;
     if name.is_internal() {
-        let msg = "names that start with __ are reserved for internal topics";
+        let msg = "this name is reserved for an internal topic";
         return Err(ServiceError::field("value_error", &[place, "name"], msg));
     }
     Ok(name)

@@ -24,7 +24,11 @@ use pubsub_core::group::kafka::{Annotation, Join, OFFSET_METADATA_BYTES_MAX, Sub
 use pubsub_core::group::transactions::InTransaction;
 use pubsub_core::group::{GroupError, Reader, requests};
 use pubsub_core::ids::{BrokerId, ConsumerId, GroupId, TopicName};
+use pubsub_core::limits::GROUP_SESSION_MS_MAX;
 use pubsub_core::wire::error::ProblemCode;
+use rebalance::PAUSES;
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// The reason why a member's request was rejected.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -175,7 +179,44 @@ impl Service {
 
     /// Adds a member to a group, and returns the member's new generation. The coordinator assigns
     /// the partitions. Subscribed topics that do not exist are left out of the assignment.
+    ///
+    /// While the assignment depends on other members, the response is held as in Kafka, for at most
+    /// the member's rebalance timeout. Repeating the join keeps the member's session alive.
     pub(crate) async fn join(
+        &self,
+        cx: &Context,
+        group: &str,
+        join: &Join,
+        topics: Subscriptions,
+    ) -> Result<i32, Refused> {
+        let member = (authorized_group(cx, group)?, join.profile.id.clone());
+        let timeout = Duration::from_millis(join.rebalance_ms.min(GROUP_SESSION_MS_MAX));
+        let deadline = Instant::now() + timeout;
+        let mut join = join.clone();
+        let mut pause = PAUSES.0;
+
+        loop {
+            let generation = self.join_once(cx, group, &join, topics.clone()).await?;
+            let assignment = self.members.assignment(member.clone(), generation).await;
+            let is_waiting = assignment.is_ok_and(|it| it.is_waiting);
+            if !is_waiting || Instant::now() >= deadline || self.is_stopping() {
+                return Ok(generation);
+            }
+
+            tokio::time::sleep_until(deadline.min(Instant::now() + pause)).await;
+            pause = PAUSES.1.min(pause * 2);
+
+            // Do not bring back a member that has left, or compete with a newer join or process.
+            join.is_new = false;
+            match self.members.assignment(member.clone(), generation).await {
+                Ok(_) => {}
+                Err(MemberError::StaleGeneration) => return Err(MemberError::Rejoin.into()),
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    async fn join_once(
         &self,
         cx: &Context,
         group: &str,
@@ -195,7 +236,10 @@ impl Service {
                 None => missing.extend(TopicName::try_from(name)),
             }
         }
-        let profile = self.has_kafka_groups().then(|| join.profile.clone());
+        // Wait for the feature, so that the first member of a new cluster has a profile too. Later
+        // joins wait only for members that have one.
+        let has_profiles = self.await_kafka_groups().await;
+        let profile = has_profiles.then(|| join.profile.clone());
         let options = Options {
             is_new: join.is_new,
             rebalance_ms: Some(join.rebalance_ms),

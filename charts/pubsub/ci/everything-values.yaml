@@ -100,6 +100,7 @@ metrics:
 kafka:
   enabled: true
   autoCreateTopics: true
+  numPartitions: 3
   appProtocol: tcp
   outside:
     enabled: true

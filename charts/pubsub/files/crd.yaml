@@ -182,7 +182,7 @@ spec:
               topicName:
                 description: Name of the topic on the brokers. Defaults to the name of this object. In a tenant it gets the tenant's prefix, and status.topicName shows the full name. Immutable.
                 maxLength: 200
-                pattern: ^[a-zA-Z0-9.-][a-zA-Z0-9._-]{0,199}$
+                pattern: ^[a-zA-Z0-9._-]{1,200}$
                 type: string
               transferTo:
                 description: Namespace whose Topic may adopt this topic and its records after this object is deleted. By default only this namespace may. Use it with deletionPolicy Retain. A topic with a tenant's prefix cannot be transferred.

@@ -124,6 +124,7 @@ tls:
 kafka:
   enabled: false
   autoCreateTopics: false
+  numPartitions: 1
   appProtocol: ""
   outside:
     enabled: false

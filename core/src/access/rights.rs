@@ -5,6 +5,7 @@ use crate::access::{
     subjects_fault,
 };
 use crate::control::image::Tenants;
+use crate::ids::is_reserved_topic;
 use crate::wire::tenants::Tenant;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -151,7 +152,7 @@ impl Rights {
         match what {
             // No grant covers internal topics, because they hold every team's offsets and delayed
             // records.
-            What::Topic(name) if name.starts_with("__") => false,
+            What::Topic(name) if is_reserved_topic(name) => false,
             What::Topic(name) => {
                 let implies_dead_letters =
                     matches!(permission, Permission::Read | Permission::Monitor);
@@ -466,6 +467,7 @@ mod tests {
             all.monitors(AllTopics)
                 && all.monitors(Group("g"))
                 && all.sees("t")
+                && all.sees("__debezium-heartbeat.x")
                 && !all.sees("__groups")
         );
         assert!(

@@ -52,6 +52,7 @@ pub(super) fn create(
         leader,
     } = new;
     not_internal(name)?;
+    check_name_level(image, name)?;
 
     if let Some((topic, entry)) = image.topic_by_name(name) {
         // If the topic has the requested id, this is a retry of the request that created it. The
@@ -122,6 +123,20 @@ pub(super) fn create(
         topic: id,
         ops: vec![Op::AddTopic { id, entry }],
     })
+}
+
+fn check_name_level(image: &Image, name: &TopicName) -> Result<(), Refusal> {
+    let missing = Feature::of_topic_name(name.as_str()).filter(|feature| !image.has(*feature));
+    let Some(feature) = missing else {
+        return Ok(());
+    };
+
+    let detail = format!(
+        "a topic name cannot start with __ until the cluster reaches feature level {}, about ten \
+         minutes after all brokers are upgraded",
+        feature.level()
+    );
+    Err(Refusal::NotYet { detail })
 }
 
 fn check_leader(image: &Image, broker: BrokerId) -> Result<(), Refusal> {

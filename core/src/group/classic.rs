@@ -139,6 +139,9 @@ pub struct Assignment {
     pub topics: Vec<(TopicName, Vec<u32>)>,
     /// The subscribed topics that do not exist, from the member's [`Options`].
     pub missing: Vec<TopicName>,
+    /// Whether the response to the join should be held, and the join repeated. Clients take their
+    /// first assignment to be complete, and seek in it.
+    pub is_waiting: bool,
 }
 
 /// Identifies one request to the coordinator.
@@ -192,6 +195,8 @@ struct Member {
     options: Options,
     /// The deadline for rejoining, if a rebalance is in progress.
     rejoin_by: Option<Mono>,
+    /// See [`Assignment::is_waiting`].
+    is_waiting: bool,
     remembered_ms: u64,
     expires: Mono,
 }
@@ -259,6 +264,7 @@ impl Members {
             protocol,
             topics: topics.collect(),
             missing,
+            is_waiting: member.is_waiting,
         })
     }
 
@@ -447,6 +453,10 @@ impl Members {
             .results
             .values()
             .any(|result| *result == Err(GroupError::Fenced));
+        let awaits_others = pending
+            .results
+            .values()
+            .any(|result| matches!(result, Ok(GroupReply::Joined(it)) if it.is_waiting));
         let mut results = pending.results.into_values();
         match pending.request {
             Request::Join { member, .. } if is_fenced => {
@@ -481,6 +491,10 @@ impl Members {
                     .max()
                     .unwrap_or_default();
                 let remembered_ms = session_ms.clamp(REMEMBERED_MS_MIN, GROUP_SESSION_MS_MAX);
+                // A member that still reads partitions is never held. It may have to release some,
+                // and two such members would wait for each other.
+                let is_waiting =
+                    awaits_others && shares.iter().all(|it| it.subscribed.owned.is_empty());
                 let joined_by = ticket;
                 let rejoin_by = None;
                 let known = Member {
@@ -490,6 +504,7 @@ impl Members {
                     shares,
                     options,
                     rejoin_by,
+                    is_waiting,
                     remembered_ms,
                     expires: 0,
                 };

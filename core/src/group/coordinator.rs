@@ -31,6 +31,7 @@
 mod backup;
 mod compaction;
 mod dispatch;
+mod emptied;
 mod expiry;
 mod members;
 mod patterns;
@@ -57,6 +58,7 @@ use crate::limits::{GROUP_PARTITIONS, GROUP_SESSION_MS, INBOX_MAX};
 use crate::record::transaction::Marker;
 use crate::rules::{Rules, Weakening};
 use compaction::LogSize;
+use emptied::Emptied;
 use expiry::Expiry;
 use members::Memberships;
 use pending::PendingOffsets;
@@ -184,6 +186,7 @@ pub struct Groups {
     redrives: Ledgers,
     transactions: Transactions,
     expiry: Expiry,
+    emptied: Emptied,
 
     /// The newest cluster metadata that this coordinator has received.
     image: Option<Arc<Image>>,
@@ -435,6 +438,7 @@ impl Groups {
         }
         self.swept = now;
 
+        self.emptied.expire(now);
         self.transactions.expire(now);
         self.next.records.extend(self.pending.expire(now));
         self.members.expire_all(now, &mut self.next);

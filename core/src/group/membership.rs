@@ -416,6 +416,53 @@ impl Membership {
         instance.is_some() && named.is_some() && named != instance
     }
 
+    /// Returns whether a member's assignment in a topic still depends on another Kafka member.
+    ///
+    /// That is so if the other member owns a partition that is meant for this one. It is also so if
+    /// this member has no partition, and an owner has sent nothing since this member joined. That
+    /// owner may be the previous process of a restarted consumer.
+    pub(super) fn is_waiting(&self, consumer: &ConsumerId, topic: TopicId) -> bool {
+        let Some(sharing) = self.topics.get(&topic) else {
+            return false;
+        };
+        let Some(member) = sharing.members.get(consumer) else {
+            return false;
+        };
+
+        let is_meant = |partition: &u32| sharing.target.get(partition) == Some(consumer);
+        let is_awaited = |owner: &Member| {
+            let may_be_gone = owner.session.seen_in < member.epoch;
+            owner.assigned.keys().any(is_meant) || (member.assigned.is_empty() && may_be_gone)
+        };
+        sharing.members.iter().any(|(name, other)| {
+            let is_owner = name != consumer && !other.assigned.is_empty();
+            is_owner && self.kafka.contains_key(name) && is_awaited(other)
+        })
+    }
+
+    /// Returns whether a member may commit in a topic that no member subscribes to. No partition of
+    /// such a topic has an owner, so it is enough that the member itself is not fenced.
+    pub(super) fn may_commit_unowned(
+        &self,
+        (consumer, instance): (&ConsumerId, Option<&str>),
+        member_epoch: Option<u64>,
+    ) -> bool {
+        let Some(epoch) = member_epoch else {
+            return false;
+        };
+        let kafka = self.kafka.get(consumer);
+        if let Some(subscriber) = kafka.and_then(|it| it.subscriber.as_ref()) {
+            return u64::try_from(subscriber.epoch()) == Ok(epoch);
+        }
+
+        self.topics.iter().all(|(topic, sharing)| {
+            sharing.members.get(consumer).is_none_or(|member| {
+                (member.epoch..=self.epoch).contains(&epoch)
+                    && !self.is_anothers((consumer, instance), *topic)
+            })
+        })
+    }
+
     /// Returns whether the member owns the partition, and already owned it in `member_epoch`. If
     /// so, also renews the member's session, as [`Session::renew_by_commit`] describes.
     pub(super) fn owns(
@@ -512,6 +559,7 @@ impl Sharing {
         let free: Vec<u32> = if heartbeat { vec![] } else { free.collect() };
         let member = self.members.get_mut(consumer).expect("it was admitted");
         member.session = Session::new(now, member.timeout_ms());
+        member.session.seen_in = epoch;
         let before = member.assigned.len();
         if !heartbeat {
             // A member that sends no member epoch does not list its partitions either. Assume that

@@ -11,6 +11,8 @@ pub(super) struct Session {
     /// Whether the session was inherited from a previous coordinator, and the member has not sent a
     /// heartbeat or join request to this coordinator yet.
     awaits_heartbeat: bool,
+    /// The group's epoch at the member's last heartbeat or join, or 0 if that is unknown.
+    pub(super) seen_in: u64,
 }
 
 impl Session {
@@ -19,6 +21,7 @@ impl Session {
         Self {
             expires: now + timeout_ms,
             awaits_heartbeat: false,
+            seen_in: 0,
         }
     }
 
@@ -27,6 +30,7 @@ impl Session {
         Self {
             expires: now + timeout_ms,
             awaits_heartbeat: true,
+            seen_in: 0,
         }
     }
 

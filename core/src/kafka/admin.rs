@@ -75,8 +75,15 @@ pub fn create_topics<'a>(from: &mut Reader<'a>) -> Result<(Vec<NewTopic<'a>>, bo
 }
 
 /// Converts each topic into a request for the controller, or into the reason why it is invalid.
-pub fn creations(topics: &[NewTopic<'_>]) -> Vec<Result<(TopicCreation, Extras), Refused>> {
-    let all: Vec<_> = topics.iter().map(NewTopic::creation).collect();
+pub fn creations(
+    topics: &[NewTopic<'_>],
+    default_partitions: u32,
+) -> Vec<Result<(TopicCreation, Extras), Refused>> {
+    let mut all: Vec<_> = topics.iter().map(NewTopic::creation).collect();
+    for (request, _) in all.iter_mut().flatten() {
+        request.partitions = request.partitions.or(Some(default_partitions));
+    }
+
     let partitions: u64 = all
         .iter()
         .flatten()

@@ -17,6 +17,7 @@ import org.apache.kafka.common.TopicCollection;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.Uuid;
 import org.apache.kafka.common.acl.AclBindingFilter;
+import org.apache.kafka.common.config.ConfigResource;
 
 /** Scenarios of the Java admin client's methods for topics, partitions and the cluster. */
 final class Administration {
@@ -24,6 +25,7 @@ final class Administration {
         all.add("admin.topics", Administration::topics);
         all.add("admin.topic-ids", Administration::topicIds);
         all.add("admin.create-errors", Administration::createErrors);
+        all.add("admin.underscores", Administration::underscores);
         all.add("admin.create-assigned", Administration::createAssigned);
         all.add("admin.partitions", Administration::partitions);
         all.add("admin.delete-records", Administration::deleteRecords);
@@ -91,9 +93,25 @@ final class Administration {
                 "unknown setting", new NewTopic(s.name + "-4", 1, (short) 1).configs(Map.of("no.such", "1")),
                 "invalid setting", new NewTopic(s.name + "-5", 1, (short) 1).configs(Map.of("retention.ms", "soon")),
                 "longest name", new NewTopic("x".repeat(249), 1, (short) 1),
-                "leading underscores", new NewTopic("__" + s.name, 1, (short) 1));
+                "reserved prefix", new NewTopic("__pubsub-" + s.name, 1, (short) 1));
         var results = s.admin().createTopics(topics.values()).values();
         topics.forEach((what, topic) -> s.note(what, () -> results.get(topic.name())));
+    }
+
+    /** Creates a topic like Debezium's heartbeat topic, with the brokers' defaults. */
+    private static void underscores(Scenario s) throws Exception {
+        String name = "__debezium-heartbeat." + s.name;
+        s.create(new NewTopic(name, Optional.empty(), Optional.empty()));
+        var partition = new TopicPartition(name, 0);
+        s.fill(partition, 2);
+        var consumer = s.consumer();
+        consumer.assign(List.of(partition));
+        s.note("read", () -> s.values(consumer, 2));
+        s.note("listed", () -> Scenario.get(s.admin().listTopics().names()).contains(name));
+        var broker = new ConfigResource(ConfigResource.Type.BROKER, "1");
+        String count = Scenario.get(s.admin().describeConfigs(List.of(broker)).all()).get(broker).get("num.partitions").value();
+        s.note("has num.partitions", () -> s.describe(name).partitions().size() == Integer.parseInt(count));
+        s.note("delete", () -> s.admin().deleteTopics(List.of(name)).all());
     }
 
     private static void createAssigned(Scenario s) throws Exception {

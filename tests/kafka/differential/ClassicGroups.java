@@ -1,6 +1,7 @@
 import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
+import java.util.Collection;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -10,6 +11,7 @@ import java.util.stream.IntStream;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.consumer.ConsumerPartitionAssignor;
 import org.apache.kafka.clients.consumer.ConsumerGroupMetadata;
+import org.apache.kafka.clients.consumer.ConsumerRebalanceListener;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.consumer.OffsetAndMetadata;
 import org.apache.kafka.common.Cluster;
@@ -36,6 +38,9 @@ public final class ClassicGroups {
         all.add("classic.static-fenced-custom", s -> staticFenced(s, CUSTOM));
         all.add("classic.static-returns", s -> staticReturns(s, "group.protocol=classic"));
         all.add("classic.slow-member", s -> slowMember(s, "group.protocol=classic"));
+        all.add("classic.restart-1", s -> restart(s, 1));
+        all.add("classic.restart-4", s -> restart(s, 4));
+        all.add("classic.commit-unsubscribed", s -> commitUnsubscribed(s, "group.protocol=classic"));
         all.add("classic.session-timeout-range", ClassicGroups::sessionTimeoutRange);
     }
 
@@ -149,6 +154,38 @@ public final class ClassicGroups {
         s.settle("the other takes over", "[2]", () -> Scenario.shares(other));
         s.note("its commit is refused",
                 () -> !s.outcome(() -> commit(slow.get(0), s.partition(0))).equals("ok") && s.committed().isEmpty());
+    }
+
+    /** A consumer joins while the session of its previous process lasts. */
+    private static void restart(Scenario s, int partitions) throws Exception {
+        s.topic(partitions);
+        Wire crashed = s.coordinator(s.name);
+        var joined = crashed.send("JoinGroup", 3, Requests.join(s, "consumer", 10_000, 60_000), "");
+        String sync = "{groupId: '%s', memberId: %s, generationId: %s}";
+        crashed.send("SyncGroup", 2, sync, s.name, joined.get("memberId"), joined.get("generationId"));
+
+        List<Integer> assigned = new ArrayList<>();
+        var restarted = s.member();
+        restarted.subscribe(List.of(s.name), new ConsumerRebalanceListener() {
+            @Override
+            public void onPartitionsAssigned(Collection<TopicPartition> added) {
+                assigned.add(added.size());
+            }
+
+            @Override
+            public void onPartitionsRevoked(Collection<TopicPartition> revoked) {}
+        });
+        s.await("it has an assignment", () -> restarted.poll(Scenario.POLL) != null && !assigned.isEmpty());
+        s.note("first assignment", () -> assigned.get(0));
+    }
+
+    static void commitUnsubscribed(Scenario s, String protocol) throws Exception {
+        var other = new TopicPartition(s.name + "-other", 0);
+        s.create(new NewTopic(s.name, 1, (short) 3), new NewTopic(other.topic(), 1, (short) 3));
+        var members = members(s, 1, List.of(s.name), protocol);
+        s.settle("shares", "[1]", () -> Scenario.shares(members));
+        s.note("commit", () -> commit(members.get(0), other));
+        s.note("committed", s::committed);
     }
 
     private static String commit(KafkaConsumer<String, String> member, TopicPartition partition) {

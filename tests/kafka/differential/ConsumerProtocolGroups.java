@@ -13,6 +13,7 @@ final class ConsumerProtocolGroups {
         all.add("kip848.different-subscriptions", s -> ClassicGroups.differentSubscriptions(s, PROTOCOL));
         all.add("kip848.static-returns", s -> ClassicGroups.staticReturns(s, PROTOCOL));
         all.add("kip848.slow-member", s -> ClassicGroups.slowMember(s, PROTOCOL));
+        all.add("kip848.commit-unsubscribed", s -> ClassicGroups.commitUnsubscribed(s, PROTOCOL));
         all.add("kip848.regex", ConsumerProtocolGroups::regex);
         all.add("kip848.errors", ConsumerProtocolGroups::errors);
         all.add("kip848.with-classic-member", ConsumerProtocolGroups::withClassicMember);

@@ -18,6 +18,7 @@ final class GroupAdministration {
         all.add("groups.custom", s -> lifecycle(s, ClassicGroups.CUSTOM));
         all.add("groups.consumer", s -> lifecycle(s, "group.protocol=consumer"));
         all.add("groups.offsets", GroupAdministration::offsets);
+        all.add("groups.emptied", GroupAdministration::emptied);
         all.add("groups.unknown", GroupAdministration::unknown);
         all.add("groups.remove-members", GroupAdministration::removeMembers);
     }
@@ -92,6 +93,15 @@ final class GroupAdministration {
                 () -> admin.deleteConsumerGroupOffsets(s.name, Set.of(new TopicPartition(s.name + "-unknown", 0))).all());
         Scenario.get(admin.deleteTopics(List.of(s.name)).all());
         s.settle("after the topic is deleted", "{}", s::committed);
+    }
+
+    private static void emptied(Scenario s) throws Exception {
+        s.topic(1);
+        var admin = s.admin();
+        Scenario.get(admin.alterConsumerGroupOffsets(s.name, Map.of(s.partition(0), new OffsetAndMetadata(0))).all());
+        s.note("delete offsets", () -> admin.deleteConsumerGroupOffsets(s.name, Set.of(s.partition(0))).all());
+        s.note("delete", () -> admin.deleteConsumerGroups(List.of(s.name)).all());
+        s.note("delete again", () -> admin.deleteConsumerGroups(List.of(s.name)).all());
     }
 
     private static void unknown(Scenario s) throws Exception {

@@ -18,6 +18,7 @@ final class Producers {
         all.add("produce.order", Producers::order);
         all.add("produce.errors", Producers::errors);
         all.add("produce.size-limit", Producers::sizeLimit);
+        all.add("produce.compressed-size", Producers::compressedSize);
         all.add("produce.large-record", Producers::largeRecord);
         all.add("produce.append-time", Producers::appendTime);
         all.add("produce.creates-topic", Producers::createsTopic);
@@ -102,6 +103,14 @@ final class Producers {
         s.note("below", () -> producer.send(new ProducerRecord<>(s.name, "x".repeat(49_000))));
         s.note("above", () -> producer.send(new ProducerRecord<>(s.name, "x".repeat(51_000))));
         s.note("afterwards", () -> producer.send(new ProducerRecord<>(s.name, "x")));
+    }
+
+    private static void compressedSize(Scenario s) throws Exception {
+        s.topic(1);
+        var record = new ProducerRecord<String, String>(s.name, "x".repeat(2_000_000));
+        s.note("uncompressed", () -> s.producer("max.request.size=20000000").send(record));
+        s.note("compressed", () -> s.producer("max.request.size=20000000", "compression.type=gzip").send(record));
+        s.note("read", () -> s.read(1).get(0).value().length());
     }
 
     private static void largeRecord(Scenario s) throws Exception {

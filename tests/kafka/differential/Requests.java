@@ -38,7 +38,7 @@ final class Requests {
         return Wire.base64(ConsumerProtocol.serializeSubscription(new Subscription(List.of(topic))));
     }
 
-    private static String join(Scenario s, String type, int sessionMs, int rebalanceMs) {
+    static String join(Scenario s, String type, int sessionMs, int rebalanceMs) {
         return "{groupId: '%s', sessionTimeoutMs: %d, rebalanceTimeoutMs: %d, memberId: '%%s', protocolType: '%s', "
                 .formatted(s.name, sessionMs, rebalanceMs, type)
                 + "protocols: [{name: 'range', metadata: '%s'}]}".formatted(subscription(s.name));

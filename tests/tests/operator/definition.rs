@@ -54,7 +54,7 @@ async fn specs_that_could_never_work_are_refused_with_what_would_be_right() {
         (json!({"partitions": 0}), "partitions"),
         (json!({"partitions": 257}), "partitions"),
         (json!({"replicationFactor": 10}), "replicationFactor"),
-        (json!({"topicName": "_hidden"}), "topicName"),
+        (json!({"topicName": "not valid"}), "topicName"),
         (json!({"topicName": ".."}), "must not be '.' or '..'"),
         (json!({"topicName": "a b"}), "topicName"),
         (json!({"topicName": "x".repeat(201)}), "topicName"),

@@ -20,6 +20,7 @@ static CLUSTER: Shared = Shared::new(settings);
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SESSION_MS: i32 = 300_000;
+const ILLEGAL_GENERATION: i16 = 22;
 const UNKNOWN_MEMBER_ID: i16 = 25;
 const REBALANCE_IN_PROGRESS: i16 = 27;
 
@@ -275,6 +276,42 @@ async fn a_member_that_joined_before_its_topic_existed_is_told_to_join_again() {
     member.await_heartbeat(REBALANCE_IN_PROGRESS).await;
     member.join("range", &name).await;
     assert_eq!(member.sync(&name, &[]).await, [0, 1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_join_is_held_until_the_previous_owner_of_its_partitions_is_gone() {
+    let cluster = CLUSTER.get().await;
+    let topic = topic(&cluster).await;
+    let name = topic.name.as_str();
+    let group = unique("restarted");
+    let mut old = Member::at(&cluster, 1, &group).await;
+    let mut new = Member::at(&cluster, 2, &group).await;
+    old.join("range", name).await;
+    assert_eq!(old.sync(name, &[]).await, [0, 1]);
+
+    let leaves = async {
+        old.await_heartbeat(REBALANCE_IN_PROGRESS).await;
+        let left = old
+            .kafka
+            .call(Api::LeaveGroup, 0, |to| to.string(&group).string(&old.id));
+        assert_eq!(Reader::new(&left.await.unwrap(), false).i16(), Ok(0));
+    };
+    tokio::join!(new.join("range", name), leaves);
+
+    assert_eq!(new.sync(name, &[]).await, [0, 1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_current_member_commits_in_a_topic_that_nobody_subscribes_to() {
+    let cluster = CLUSTER.get().await;
+    let (subscribed, other) = (topic(&cluster).await, topic(&cluster).await);
+    let mut member = Member::at(&cluster, 1, &unique("elsewhere")).await;
+    member.join("range", &subscribed.name).await;
+
+    assert_eq!(member.commit(&other.name, 4, "").await, 0);
+    member.generation += 1;
+    assert_eq!(member.commit(&other.name, 9, "").await, ILLEGAL_GENERATION);
+    assert_eq!(member.committed(&other.name).await, (4, String::new(), 0));
 }
 
 /// Sends a heartbeat of Kafka's new consumer protocol (KIP-848), and returns the member's epoch and

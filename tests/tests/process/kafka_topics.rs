@@ -1,5 +1,6 @@
 //! Topic settings through Kafka's protocol, on real brokers.
 
+mod defaults;
 mod effects;
 mod partitioner;
 mod settings;

@@ -12,7 +12,8 @@ use std::time::Duration;
 
 /// The initial and maximum pause between a waiting member's requests to its coordinator. The pause
 /// doubles after each request.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(400));
+pub(super) const PAUSES: (Duration, Duration) =
+    (Duration::from_millis(10), Duration::from_millis(400));
 
 /// The assignment that the group leader computed for one member. It consists of the member id, the
 /// opaque assignment bytes, and the partitions decoded from those bytes. The partitions are decoded

@@ -284,5 +284,6 @@ fn without_offsets(topic: &Topic) -> Joined {
         by_others: Vec::new(),
         positioned: Vec::new(),
         session_timeout_ms: 0,
+        is_waiting: false,
     }
 }

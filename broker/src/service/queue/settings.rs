@@ -242,7 +242,7 @@ fn change(request: &WorkSettings) -> ServiceResult<SettingsChange> {
             Ok(name) if name.is_internal() => {
                 return fault(
                     "dead_letter_topic",
-                    "names that start with __ are reserved for internal topics".to_owned(),
+                    "this name is reserved for an internal topic".to_owned(),
                 );
             }
             Ok(name) => Some(DeadLetters::Named(name)),

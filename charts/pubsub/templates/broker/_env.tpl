@@ -72,6 +72,9 @@
 {{- if .Values.kafka.autoCreateTopics }}
 - {name: PUBSUB_KAFKA_AUTO_CREATE_TOPICS, value: "true"}
 {{- end }}
+{{- if gt (int .Values.kafka.numPartitions) 1 }}
+- {name: PUBSUB_KAFKA_NUM_PARTITIONS, value: {{ int .Values.kafka.numPartitions | quote }}}
+{{- end }}
 {{- if .Values.kafka.outside.enabled }}
 - {name: PUBSUB_KAFKA_OUTSIDE_PORT, value: "9095"}
 {{- with .Values.kafka.outside.address }}

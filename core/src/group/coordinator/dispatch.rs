@@ -114,8 +114,12 @@ impl Groups {
                 Ok(GroupReply::Done)
             }
             GroupRequest::Kafka { group, operation } => {
+                let existed = self.exists(&group);
                 let outcome = self.kafka(now, &group, operation);
                 self.members.log_changes(&group, &mut self.next);
+                if existed && !self.exists(&group) {
+                    self.emptied.insert(now, group);
+                }
                 outcome.map(|outcome| GroupReply::Kafka { outcome })
             }
         };
@@ -134,6 +138,7 @@ impl Groups {
             let all = Assignment {
                 member_epoch: 0,
                 partitions: (0..join.partitions.min(PARTITIONS_MAX)).collect(),
+                is_waiting: false,
             };
             return Ok(self.with_offsets(join, all));
         };
@@ -163,6 +168,7 @@ impl Groups {
             by_others: Vec::new(),
             positioned: Vec::new(),
             session_timeout_ms: GROUP_SESSION_MS,
+            is_waiting: assignment.is_waiting,
         };
 
         for partition in assignment.partitions {
@@ -336,7 +342,8 @@ impl Groups {
 
         // If the deletion produced no log records, nothing was stored for this group, so the group
         // does not exist.
-        if self.next.records.len() == records_before {
+        let was_emptied = self.emptied.remove(group);
+        if self.next.records.len() == records_before && !was_emptied {
             return Err(GroupError::NotFound);
         }
         Ok(())

@@ -30,6 +30,8 @@ pub(super) struct Memberships {
 pub(super) struct Assignment {
     pub(super) member_epoch: u64,
     pub(super) partitions: Vec<u32>,
+    /// See [`Membership::is_waiting`].
+    pub(super) is_waiting: bool,
 }
 
 impl Memberships {
@@ -189,6 +191,9 @@ impl Memberships {
         let membership = self.groups.entry(group.clone()).or_default();
         let partitions = membership.join(now, joining, &mut self.epochs);
         let member_epoch = membership.epoch;
+        // Only the joins of Kafka members have a profile, and only those are held.
+        let is_waiting =
+            joining.profile.is_some() && membership.is_waiting(joining.consumer, joining.topic);
 
         // Call `log_changes` even if the join failed. If the group's first member was rejected,
         // this call removes the empty entry that was created for the group above.
@@ -196,6 +201,7 @@ impl Memberships {
         Ok(Assignment {
             member_epoch,
             partitions: partitions?,
+            is_waiting,
         })
     }
 
@@ -291,6 +297,12 @@ impl Memberships {
         let instance = commit.instance.as_deref();
         if subscriber.is_none() && membership.is_anothers((name, instance), commit.topic) {
             return Err(GroupError::TakenOver);
+        }
+        if is_kafka
+            && !membership.topics.contains_key(&commit.topic)
+            && membership.may_commit_unowned((name, instance), commit.member_epoch)
+        {
+            return Ok(membership.epoch);
         }
         if membership.owns(
             now,

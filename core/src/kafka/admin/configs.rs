@@ -58,7 +58,12 @@ impl Config {
 
     /// Returns the settings of a broker: the defaults for new topics, and other settings that
     /// clients and tools look up.
-    pub fn of_broker(id: i32, replication_factor: u32, auto_create: bool) -> Vec<Self> {
+    pub fn of_broker(
+        id: i32,
+        replication_factor: u32,
+        partitions: u32,
+        auto_create: bool,
+    ) -> Vec<Self> {
         const INT: Kind = Kind::Int(i32::MIN, i32::MAX);
         let new_topic =
             TopicConfig::with_copies(replication_factor, min_isr_default(replication_factor));
@@ -90,7 +95,7 @@ impl Config {
                 GROUP_SESSION_MS_MIN.to_string(),
             ),
             ("node.id", INT, id.to_string()),
-            ("num.partitions", INT, 1.to_string()),
+            ("num.partitions", INT, partitions.to_string()),
         ];
         let config = |(name, kind, default)| Self {
             name,
