@@ -54,7 +54,6 @@ async fn specs_that_could_never_work_are_refused_with_what_would_be_right() {
         (json!({"partitions": 0}), "partitions"),
         (json!({"partitions": 257}), "partitions"),
         (json!({"replicationFactor": 10}), "replicationFactor"),
-        (json!({"topicName": "not valid"}), "topicName"),
         (json!({"topicName": ".."}), "must not be '.' or '..'"),
         (json!({"topicName": "a b"}), "topicName"),
         (json!({"topicName": "x".repeat(201)}), "topicName"),
@@ -72,6 +71,7 @@ async fn specs_that_could_never_work_are_refused_with_what_would_be_right() {
         assert!(refused.contains(expected), "{spec}: {refused}");
     }
     for good in [
+        json!({"topicName": "__debezium-heartbeat.x"}),
         json!({"maxRecordBytes": 1024, "retention": {"duration": "1d12h", "bytesPerPartition": "10Gi"}}),
         json!({"topicName": "Some.Name_with-all", "encryption": "Disabled"}),
         json!({"minInSyncReplicas": 2}),
