@@ -2,7 +2,7 @@
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help operator clients kafka kafka-differential kafka-record kafka-applications kafka-chaos kafka-clients kafka-suite acceptance redrive-test upgrade-test client-compatibility console example examples-test fuzz run setup test test-all check-macos lint fmt docs unit sim model model-test process chart helm damage chaos fault-matrix soak-busy-cpu soak-slow-syncs bench bench-peers bench-fanout bench-soak bench-dedup readers idle-partitions catch-up noisy-tenant slow-readers storage-scale key-lookup image dist install-test kind-up kind-test kind-down clean
+.PHONY: help operator clients kafka kafka-differential kafka-record kafka-applications kafka-chaos kafka-clients kafka-suite acceptance redrive-test upgrade-test client-compatibility console example examples-test fuzz run setup test test-all check-macos lint fmt docs unit sim model model-test process chart helm damage chaos fault-matrix soak-busy-cpu soak-slow-syncs bench bench-peers bench-fanout bench-soak bench-dedup readers idle-partitions catch-up noisy-tenant slow-readers transactional-ids storage-scale key-lookup image dist install-test kind-up kind-test kind-down clean
 
 # Shared by all checkouts of a machine, so that a fresh clone builds fast.
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/pubsub/target
@@ -107,6 +107,10 @@ redrive-test: ## Redrive 100,000 dead letters
 slow-readers: ## Check a broker's memory with 4,000 slow readers of each kind
 	cargo build --workspace --bins --tests
 	cargo test --workspace --test process four_thousand_slow_readers -- --ignored --nocapture
+
+transactional-ids: ## Check the brokers' memory with a million one-time transactional ids
+	cargo build --workspace --bins --tests
+	cargo test --workspace --test process a_million_one_time_ids -- --ignored
 
 check-macos: ## Type-check the program for Apple silicon, on Linux
 	@scripts/check-macos.sh

@@ -10,6 +10,7 @@ use pubsub_client::peer_auth::PeerSecret;
 use pubsub_core::access::accounts::AccountPolicy;
 use pubsub_core::access::administrators_fault;
 use pubsub_core::control::rebalance::BalanceMode;
+use pubsub_core::group::transactions::Durations;
 use pubsub_core::ids::BrokerId;
 use pubsub_core::limits::STREAMS_DEFAULT;
 use std::collections::BTreeMap;
@@ -127,6 +128,14 @@ pub struct Args {
     /// kept. Use the same value on every broker [default: groups never expire].
     #[arg(long, env = "PUBSUB_GROUP_EXPIRY", value_name = "DURATION", value_parser = duration_ms)]
     group_expiry: Option<u64>,
+    /// The longest `transaction.timeout.ms` that a Kafka producer may set, like Kafka's `transaction.max.timeout.ms`.
+    /// Use the same value on every broker.
+    #[arg(long, env = "PUBSUB_TRANSACTION_MAX_TIMEOUT", value_name = "DURATION", value_parser = duration_ms, default_value = "15m")]
+    transaction_max_timeout: u64,
+    /// Forget a transactional id after this long without a transaction, like Kafka's `transactional.id.expiration.ms`.
+    /// Use the same value on every broker.
+    #[arg(long, env = "PUBSUB_TRANSACTIONAL_ID_EXPIRY", value_name = "DURATION", value_parser = duration_ms, default_value = "7d")]
+    transactional_id_expiry: u64,
     /// Export per-partition metrics for at most this many of the broker's replicas. Those of under-replicated partitions come first
     /// [default: all].
     #[arg(long, env = "PUBSUB_METRICS_MAX_PARTITIONS", value_name = "COUNT")]
@@ -266,6 +275,8 @@ pub struct Config {
     /// How long a group may be unused before it is deleted, in milliseconds. With `None`, groups
     /// never expire.
     pub group_expiry_ms: Option<u64>,
+    /// The longest transaction timeout, and when unused transactional ids expire.
+    pub transactions: Durations,
     /// The maximum number of partition replicas for which this broker exports per-partition
     /// metrics.
     pub metrics_partitions_max: usize,
@@ -430,6 +441,10 @@ impl Args {
             vacuum: self.vacuum,
             scrub_period: std::time::Duration::from_millis(self.scrub_period),
             group_expiry_ms: self.group_expiry,
+            transactions: Durations {
+                timeout_ms_max: self.transaction_max_timeout,
+                id_expiry_ms: self.transactional_id_expiry,
+            },
             metrics_partitions_max: self.metrics_max_partitions.unwrap_or(usize::MAX),
             secret,
             tls_dir: self

@@ -461,6 +461,7 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
         &opened.store,
         &questions,
         config.group_expiry_ms,
+        config.transactions,
     );
     let ends = Ends::new(
         me,

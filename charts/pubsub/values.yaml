@@ -56,6 +56,10 @@ broker:
   vacuum: false
   # Delete a consumer group and its offsets after this long without members or commits, e.g. 30d. If null, groups never expire.
   groupExpiry: null
+  # The longest transaction timeout that a Kafka producer may set. Flink's default needs 1h. If null, 15m.
+  transactionMaxTimeout: null
+  # Forget a transactional id after this long without a transaction. If null, 7d.
+  transactionalIdExpiry: null
   # Each broker exports per-partition metrics for at most this many partitions, under-replicated ones first. If null, for all.
   metricsMaxPartitions: null
   # Origins (CORS) whose web pages are allowed to read responses and make changes. ["*"] allows any origin.

@@ -63,6 +63,9 @@ pub enum Feature {
     TopicExtras,
     /// Kafka producers can use transactions.
     Transactions,
+    /// A replica forgets the aborted transactions that compaction has removed. An older broker
+    /// could then copy their records back in a repair, and treat them as committed.
+    ForgottenAborts,
     /// Brokers accept the one-way messages that are defined in [`crate::peer::notice`].
     Notices,
     /// Brokers respond to [`crate::peer::Request::GroupReports`].
@@ -116,6 +119,7 @@ impl Feature {
             | Self::Transactions => 8,
             Self::Discard
             | Self::EndUserTokens
+            | Self::ForgottenAborts
             | Self::Notices
             | Self::Selectors
             | Self::GroupReports

@@ -15,6 +15,8 @@ broker:
   minFreeBytes: 1073741824
   vacuum: true
   groupExpiry: 30d
+  transactionMaxTimeout: 1h
+  transactionalIdExpiry: 3d
   metricsMaxPartitions: 0
   maxStreams: 50000
   corsOrigins: ["https://a.example", "https://b.example"]

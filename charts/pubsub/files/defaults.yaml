@@ -22,6 +22,8 @@ broker:
   minFreeBytes: null
   vacuum: false
   groupExpiry: null
+  transactionMaxTimeout: null
+  transactionalIdExpiry: null
   metricsMaxPartitions: null
   corsOrigins: []
   maxStreams: null

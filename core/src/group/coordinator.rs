@@ -46,7 +46,7 @@ mod work;
 
 use super::positions::Positions;
 use super::records::Record;
-use super::transactions::{Ending, TransactionalId};
+use super::transactions::{Durations, Ending, TransactionalId};
 use super::work::{DeadLetter, DeadLetterOutcome, Found, Peek};
 use super::{GroupError, GroupReply, GroupRequest, Reader};
 use crate::Mono;
@@ -237,6 +237,11 @@ impl Groups {
     /// From now on, deletes consumer groups that have had no members and no commits for `limit_ms`.
     pub fn expire_after(&mut self, now: Mono, limit_ms: u64) {
         self.expiry.enable(now, limit_ms);
+    }
+
+    /// Sets the longest transaction timeout, and when unused transactional ids expire.
+    pub fn limit_transactions(&mut self, durations: Durations) {
+        self.transactions.durations = durations;
     }
 
     /// Starts coordinating after the log is replayed. Every member gets a fresh session, because

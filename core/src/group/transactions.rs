@@ -8,16 +8,16 @@
 //! write therefore cannot reopen that transaction, and a duplicate marker cannot end the next one.
 
 pub(super) mod entry;
+pub(super) mod eviction;
 
 use crate::ids::{GroupId, TopicId, TopicPartition};
 use crate::record::transaction::{Marker, ProducerEpoch, TransactionNumber};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum transaction timeout, in milliseconds. Kafka has the same limit.
+/// The default of [`Durations::timeout_ms_max`]. Kafka has the same default.
 pub const TIMEOUT_MS_MAX: u64 = 15 * 60_000;
-/// How long a transactional id may stay unused before it expires, in milliseconds. An id with an
-/// unfinished transaction does not expire. Kafka uses the same duration.
+/// The default of [`Durations::id_expiry_ms`]. Kafka has the same default.
 pub const ID_EXPIRY_MS: u64 = 7 * 24 * 3_600_000;
 /// How long a request waits for a transaction's commit or abort markers to be written, in
 /// milliseconds.
@@ -35,6 +35,25 @@ pub const GROUPS_MAX: usize = 100;
 /// Identifies a producer across its restarts. A transactional id follows the same naming rules as a
 /// group name.
 pub type TransactionalId = GroupId;
+
+/// A broker's time limits for the transactional ids that it coordinates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Durations {
+    /// The longest transaction timeout that a producer may request, in milliseconds.
+    pub timeout_ms_max: u64,
+    /// How long a transactional id may stay unused before it expires, in milliseconds. An id with
+    /// an unfinished transaction does not expire.
+    pub id_expiry_ms: u64,
+}
+
+impl Default for Durations {
+    fn default() -> Self {
+        Self {
+            timeout_ms_max: TIMEOUT_MS_MAX,
+            id_expiry_ms: ID_EXPIRY_MS,
+        }
+    }
+}
 
 /// The partitions and groups that a transaction writes to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,7 +112,8 @@ pub enum Operation {
     /// Starts a producer. Aborts any open transaction of this transactional id, and fences the
     /// earlier producers that used the id. Returns [`Outcome::Producer`].
     Init {
-        /// How long a transaction may stay open, in milliseconds, from 1 to [`TIMEOUT_MS_MAX`].
+        /// How long a transaction may stay open, in milliseconds, from 1 to
+        /// [`Durations::timeout_ms_max`].
         timeout_ms: u64,
         /// The producer's current id and epoch, if it is already running and only requests a new
         /// epoch. `None` for a producer that has just started.
@@ -164,14 +184,14 @@ pub enum TransactionError {
     /// - The request would commit an aborted transaction, or abort a committed one.
     #[error("the request does not belong to an open transaction")]
     InvalidState,
-    /// The requested transaction timeout is 0, or is greater than [`TIMEOUT_MS_MAX`].
-    #[error("the transaction timeout must be between 1 and {TIMEOUT_MS_MAX} ms")]
+    /// The requested transaction timeout is 0, or is greater than [`Durations::timeout_ms_max`].
+    #[error("the transaction timeout must be between 1 ms and the broker's maximum")]
     InvalidTimeout,
     /// The coordinator's partition already holds the maximum number of transactional ids, either in
-    /// total ([`IDS_MAX`]) or for this tenant.
+    /// total ([`IDS_MAX`]) or for this tenant, and none of them can expire early.
     #[error(
-        "the coordinator already has {IDS_MAX} transactional ids, or {TENANT_IDS_MAX} of this tenant: reuse ids, \
-        which expire after seven days"
+        "the coordinator already has {IDS_MAX} transactional ids, or {TENANT_IDS_MAX} of this tenant, \
+        and most of them have an open transaction"
     )]
     TooManyIds,
     /// The transaction would have more than [`PARTITIONS_MAX`] partitions or more than

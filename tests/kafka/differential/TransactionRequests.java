@@ -84,6 +84,7 @@ final class TransactionRequests {
         Wire group = s.coordinator(s.name);
         producer.id = producer.epoch = 0;
         note(s, "add with an unknown transactional id", () -> producer.add(3, "[0]"));
+        note(s, "commit with an unknown transactional id", () -> producer.end(3, true));
         producer.adopt(producer.init(4, -1, -1));
         note(s, "a new epoch for the running producer", () -> producer.init(4, producer.id, 0));
         note(s, "the same request again", () -> producer.init(4, producer.id, 0));

@@ -2,6 +2,7 @@
 
 mod admin;
 mod faults;
+mod ids;
 mod offsets;
 mod requests;
 

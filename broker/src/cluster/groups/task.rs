@@ -18,7 +18,7 @@ use pubsub_core::control::Ticket;
 use pubsub_core::control::image::Image;
 use pubsub_core::group::coordinator::{Action, Groups, Input};
 use pubsub_core::group::records::Record;
-use pubsub_core::group::transactions::Ending;
+use pubsub_core::group::transactions::{Durations, Ending};
 use pubsub_core::group::work::{DeadLetter, Peek};
 use pubsub_core::group::{GroupError, GroupRequest};
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicId, TopicPartition};
@@ -99,6 +99,7 @@ pub(crate) struct GroupsTask {
     dead_letter_jobs: mpsc::Sender<Vec<DeadLetterJob>>,
     decided: mpsc::Sender<Decided>,
     expiry_ms: Option<u64>,
+    transactions: Durations,
     census: GroupCensus,
     /// The tenants whose quota on groups was recently logged as reached.
     warned: Cooldown,
@@ -113,6 +114,7 @@ pub(crate) fn task(
     store: &Store,
     questions: &Links,
     expiry_ms: Option<u64>,
+    transactions: Durations,
 ) -> (GroupsTask, GroupsHandle, Jobs) {
     let (to_self, inbox) = mpsc::channel(INBOX_MAX);
     let (dead_letter_jobs, to_write) = mpsc::channel(INBOX_MAX);
@@ -145,6 +147,7 @@ pub(crate) fn task(
         dead_letter_jobs,
         decided,
         expiry_ms,
+        transactions,
         census: GroupCensus::default(),
         warned: Cooldown::for_log(),
     };
@@ -444,6 +447,7 @@ impl GroupsTask {
             return self.reload(partition);
         };
         groups.begin(now);
+        groups.limit_transactions(self.transactions);
         if let Some(limit_ms) = self.expiry_ms {
             groups.expire_after(now, limit_ms);
         }

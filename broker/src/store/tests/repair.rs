@@ -95,6 +95,64 @@ async fn a_tombstone_returns_with_its_value_if_the_other_replica_has_removed_nei
     close(opened).await;
 }
 
+/// Returns a batch at offset 0 with one record of a transaction.
+fn transactional() -> Batch {
+    let mut sent = large(0, 100).to_kafka().unwrap().to_vec();
+    sent[22] |= 0x10;
+    sent[43..57].fill(0);
+
+    let crc32c = !sent[21..].iter().fold(u32::MAX, |sum, byte| {
+        (0..8).fold(sum ^ u32::from(*byte), |sum, _| {
+            (sum >> 1) ^ ((sum & 1) * 0x82f6_3b78)
+        })
+    });
+    sent[17..21].copy_from_slice(&crc32c.to_be_bytes());
+
+    let (batch, _) = Batch::of_kafka_in_transaction(&sent).unwrap();
+    batch.placed(0, LeaderEpoch(1), 1_700_000_000_000)
+}
+
+#[tokio::test]
+async fn a_repair_does_not_bring_back_aborted_records_that_were_forgotten() {
+    let abort = super::transactions::marker(1);
+    let original = [transactional(), abort.clone(), large(2, 100)];
+    let compacted = [original[0].gap_after(None), abort, large(2, 100)];
+    let (dir, opened) = volume(&compacted).await;
+    let store = &opened.store;
+    let clean = Clean {
+        end: 2,
+        records: 1,
+        settling: Some(Settling {
+            end: 2,
+            since_ms: 0,
+        }),
+    };
+    assert!(store.compact(A, 3, vec![], Some(clean)).await.unwrap());
+    store.forget_transactions(A, 2).await.unwrap();
+    change_segment(&dir, "DELETE FROM batch WHERE base_offset = 0");
+
+    assert!(!store.repair_from(A, 0, &original).await);
+    assert!(store.repair_from(A, 0, &compacted).await);
+
+    assert_eq!(all(store).await, compacted);
+    close(opened).await;
+    let opened = open_small(config(dir.path())).unwrap();
+    assert!(opened.replicas[0].transactions.is_empty());
+    close(opened).await;
+}
+
+#[tokio::test]
+async fn aborts_are_not_forgotten_after_a_repair_has_reset_the_compaction() {
+    let (dir, opened) = volume(&[super::transactions::marker(0), large(1, 100)]).await;
+
+    opened.store.forget_transactions(A, 1).await.unwrap();
+
+    close(opened).await;
+    let opened = open_small(config(dir.path())).unwrap();
+    assert_eq!(opened.replicas[0].transactions.len(), 1);
+    close(opened).await;
+}
+
 #[tokio::test]
 async fn a_log_is_truncated_inside_a_corrupt_extent_and_then_repaired() {
     let batches: Vec<_> = (0..6).map(|base| batch(base, 1, 1)).collect();

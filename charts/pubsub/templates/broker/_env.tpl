@@ -32,6 +32,12 @@
 {{- with .Values.broker.groupExpiry }}
 - {name: PUBSUB_GROUP_EXPIRY, value: {{ quote . }}}
 {{- end }}
+{{- with .Values.broker.transactionMaxTimeout }}
+- {name: PUBSUB_TRANSACTION_MAX_TIMEOUT, value: {{ quote . }}}
+{{- end }}
+{{- with .Values.broker.transactionalIdExpiry }}
+- {name: PUBSUB_TRANSACTIONAL_ID_EXPIRY, value: {{ quote . }}}
+{{- end }}
 {{- if not (kindIs "invalid" .Values.broker.metricsMaxPartitions) }}
 - {name: PUBSUB_METRICS_MAX_PARTITIONS, value: {{ int64 .Values.broker.metricsMaxPartitions | quote }}}
 {{- end }}

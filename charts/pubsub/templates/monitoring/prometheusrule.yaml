@@ -166,12 +166,12 @@ spec:
             description: Records arrive faster than the group processes them, or it has no consumers. pubsub group describe shows the lag of each partition; pubsub group delete removes an unused group.
             runbook: docs/operations/runbook.md#a-group-does-not-catch-up
         - alert: PubsubTransactionStuck
-          # The same offset as 15 minutes ago, the longest timeout of a transaction. Only the leader exports it, and only while one is open.
+          # The same offset as 15 minutes ago, by default the longest timeout of a transaction. Only the leader exports it, and only while one is open.
           expr: 'max by (topic, partition) (pubsub_last_stable_offset{ {{- $of -}} }) == max by (topic, partition) (pubsub_last_stable_offset{ {{- $of -}} } offset 15m)'
           for: 2m
           labels: {severity: warning, {{ $release -}} }
           annotations:
-            summary: A transaction has blocked {{ `{{ $labels.topic }}` }}/{{ `{{ $labels.partition }}` }} for longer than any timeout allows
+            summary: A transaction has blocked {{ `{{ $labels.topic }}` }}/{{ `{{ $labels.partition }}` }} for over 15 minutes
             description: Consumers of committed records cannot read past it. pubsub transaction list shows the transaction.
             runbook: docs/operations/runbook.md#a-transaction-is-stuck
         - alert: PubsubVolumeNearlyFull
@@ -202,8 +202,8 @@ spec:
             runbook: docs/operations/runbook.md#a-tenant-is-near-another-quota
         - alert: PubsubPoolNearlyFull
           # The recommended pool_percent is 80, so the threshold is below that.
-          # Idle producers are forgotten only to make room, so their pool is full in healthy use.
-          expr: 'max by (pod, pool) (pubsub_pool_usage{ {{- $of }}, pool!="idempotent_producers"} / pubsub_pool_limit{ {{- $of -}} } or label_replace(pubsub_client_connections{ {{- $of -}} } / pubsub_client_connections_max{ {{- $of -}} }, "pool", "connections", "", "")) > 0.75'
+          # Idle producers and transactional ids are forgotten to make room, so their pools can be full in healthy use.
+          expr: 'max by (pod, pool) (pubsub_pool_usage{ {{- $of }}, pool!~"idempotent_producers|transactional_ids"} / pubsub_pool_limit{ {{- $of -}} } or label_replace(pubsub_client_connections{ {{- $of -}} } / pubsub_client_connections_max{ {{- $of -}} }, "pool", "connections", "", "")) > 0.75'
           for: 10m
           labels: {severity: warning, {{ $release -}} }
           annotations:

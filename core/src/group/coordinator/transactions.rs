@@ -6,10 +6,10 @@ use crate::Mono;
 use crate::control::Ticket;
 use crate::control::image::Image;
 use crate::group::records::{self, Record};
-use crate::group::transactions::entry::{Entry, Progress, check_timeout};
+use crate::group::transactions::entry::{Entry, Progress};
+use crate::group::transactions::eviction::displaced_by;
 use crate::group::transactions::{
-    Description, Ending, IDS_MAX, Operation, Outcome, TENANT_IDS_MAX, TransactionError,
-    TransactionalId, WAIT_MS,
+    Description, Durations, Ending, Operation, Outcome, TransactionError, TransactionalId, WAIT_MS,
 };
 use crate::group::{GroupError, GroupReply};
 use crate::record::transaction::Marker;
@@ -63,6 +63,7 @@ pub(super) struct Transactions {
     parked: BTreeMap<TransactionalId, Vec<Call>>,
     /// The newest metadata.
     image: Option<Arc<Image>>,
+    pub(super) durations: Durations,
     rules: Rules,
 }
 
@@ -142,6 +143,12 @@ impl Transactions {
         operation: &Operation,
         next: &mut Round,
     ) -> Result<Progress, TransactionError> {
+        if let Operation::Init { timeout_ms, .. } = operation
+            && !(1..=self.durations.timeout_ms_max).contains(timeout_ms)
+        {
+            return Err(TransactionError::InvalidTimeout);
+        }
+
         let rules = self.rules;
         if let Some(progress) = self.update(id, next, |entry| entry.apply(now, operation, rules)) {
             return progress;
@@ -157,10 +164,7 @@ impl Transactions {
         else {
             return Err(TransactionError::UnknownId);
         };
-        check_timeout(timeout_ms)?;
-        if self.entries.len() >= IDS_MAX || self.has_tenant_used_its_share(id) {
-            return Err(TransactionError::TooManyIds);
-        }
+        self.make_room(now, id)?;
 
         let entry = Entry::new(now, random_id, timeout_ms);
         let producer = entry.producer();
@@ -174,20 +178,16 @@ impl Transactions {
         self.entries.len()
     }
 
-    fn has_tenant_used_its_share(&self, id: &TransactionalId) -> bool {
-        let image = self.image.as_ref();
-        let Some((_, tenant)) = image.and_then(|image| image.tenants.of(id.as_str())) else {
-            return false;
-        };
-        let Ok(first) = TransactionalId::try_from(tenant.prefix.as_str()) else {
-            return false;
-        };
+    /// Expires ids early if the new transactional id `id` would exceed a limit.
+    fn make_room(&mut self, now: Mono, id: &TransactionalId) -> Result<(), TransactionError> {
+        let tenants = self.image.as_ref().map(|image| &*image.tenants);
+        let displaced = displaced_by(now, id, &self.entries, tenants);
 
-        let of_tenant = self
-            .entries
-            .range(first..)
-            .take_while(|(id, _)| id.as_str().starts_with(&tenant.prefix));
-        of_tenant.count() >= TENANT_IDS_MAX
+        for id in displaced.ok_or(TransactionError::TooManyIds)? {
+            self.entries.remove(&id);
+            self.changed.insert(id);
+        }
+        Ok(())
     }
 
     /// Runs `change` on the entry of the transactional id `id`, if the entry exists. A changed
@@ -277,9 +277,10 @@ impl Transactions {
 
     /// Deletes the transactional ids that have not been used for too long.
     pub(super) fn expire(&mut self, now: Mono) {
+        let expiry_ms = self.durations.id_expiry_ms;
         let expired = self
             .entries
-            .extract_if(.., |_, entry| entry.is_expired(now));
+            .extract_if(.., |_, entry| entry.is_expired(now, expiry_ms));
         self.changed.extend(expired.map(|(id, _)| id));
     }
 

@@ -1,9 +1,9 @@
 //! The state machine of one transactional id.
 
-use super::TransactionError::{Fenced, InvalidState, InvalidTimeout, TooLarge, UnknownProducer};
+use super::TransactionError::{Fenced, InvalidState, TooLarge, UnknownProducer};
 use super::{
-    Description, GROUPS_MAX, ID_EXPIRY_MS, Operation, Outcome, PARTITIONS_MAX, Participants, State,
-    TIMEOUT_MS_MAX, TransactionError,
+    Description, GROUPS_MAX, Operation, Outcome, PARTITIONS_MAX, Participants, State,
+    TransactionError,
 };
 use crate::Mono;
 use crate::record::transaction::{Marker, ProducerEpoch, TransactionNumber};
@@ -71,14 +71,6 @@ const FORCED_ABORT: Decision = Decision {
     raises_epoch: true,
 };
 
-pub(in crate::group) fn check_timeout(timeout_ms: u64) -> Result<(), TransactionError> {
-    if (1..=TIMEOUT_MS_MAX).contains(&timeout_ms) {
-        Ok(())
-    } else {
-        Err(InvalidTimeout)
-    }
-}
-
 impl Entry {
     pub(in crate::group) fn new(now: Mono, random_id: u64, timeout_ms: u64) -> Self {
         Self {
@@ -106,11 +98,21 @@ impl Entry {
         self.state == State::Ongoing || self.marked.is_some()
     }
 
-    pub(in crate::group) fn is_expired(&self, now: Mono) -> bool {
-        !self.is_incomplete() && self.age_at(now) >= ID_EXPIRY_MS
+    pub(in crate::group) fn is_expired(&self, now: Mono, expiry_ms: u64) -> bool {
+        !self.is_incomplete() && self.age_at(now) >= expiry_ms
     }
 
-    fn age_at(&self, now: Mono) -> u64 {
+    /// Returns whether the id has been idle for longer than one of its transactions may take.
+    pub(super) fn is_quiet(&self, now: Mono) -> bool {
+        self.is_expired(now, self.timeout_ms)
+    }
+
+    /// Returns how many transactions have begun with this id.
+    pub(super) fn transactions(&self) -> u32 {
+        self.number.0
+    }
+
+    pub(super) fn age_at(&self, now: Mono) -> u64 {
         self.age_ms
             .saturating_add(now.saturating_sub(self.counted_at))
     }
@@ -245,8 +247,6 @@ impl Entry {
         timeout_ms: u64,
         current: Option<ProducerEpoch>,
     ) -> Result<Progress, TransactionError> {
-        check_timeout(timeout_ms)?;
-
         // If a producer did not receive the response with its new epoch, it retries with its
         // previous epoch.
         let is_retry = current.is_some() && current == self.previous;

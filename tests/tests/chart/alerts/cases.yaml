@@ -53,6 +53,8 @@ healthy:
   # Idle producers are forgotten only to make room.
   pubsub_pool_usage{BROKER_0, pool="idempotent_producers"}: 250000x70
   pubsub_pool_limit{BROKER_0, pool="idempotent_producers"}: 250000x70
+  pubsub_pool_usage{BROKER_0, pool="transactional_ids"}: 20000x70
+  pubsub_pool_limit{BROKER_0, pool="transactional_ids"}: 20000x70
   # A broker that has not yet seen the latest metadata.
   pubsub_rebalance_waiting{BROKER_0}: 0+0x70
   pubsub_rebalance_waiting{BROKER_1}: 1x70

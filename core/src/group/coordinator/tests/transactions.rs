@@ -3,8 +3,8 @@ use crate::group::transactions::TransactionError::{
     Concurrent, Fenced, InvalidState, InvalidTimeout, TooLarge, UnknownId,
 };
 use crate::group::transactions::{
-    ID_EXPIRY_MS, InTransaction, Operation, Outcome, PARTITIONS_MAX, Participants, State,
-    TIMEOUT_MS_MAX, TransactionError, WAIT_MS,
+    Durations, ID_EXPIRY_MS, IDS_MAX, InTransaction, Operation, Outcome, PARTITIONS_MAX,
+    Participants, State, TENANT_IDS_MAX, TIMEOUT_MS_MAX, TransactionError, WAIT_MS,
 };
 use crate::ids::TopicPartition;
 use crate::record::transaction::{ProducerEpoch, TransactionNumber};
@@ -407,41 +407,140 @@ fn a_later_ordinary_commit_wins_over_a_pending_one() {
 }
 
 #[test]
-fn a_tenant_cannot_use_up_the_transactional_ids_of_others() {
-    use crate::ids::{ClusterId, ControllerEpoch};
-    let mut image = Image::genesis(
-        ClusterId(uuid::Uuid::nil()),
-        ControllerEpoch(1),
-        BTreeMap::new(),
-    );
-    let mut tenant = crate::wire::tenants::Tenant::default();
-    tenant.prefix = "a.".to_owned();
-    Arc::make_mut(&mut image.tenants).insert("a".to_owned(), tenant);
+fn the_longest_timeout_and_the_expiry_can_be_set() {
     let mut world = World::default();
-    world.step(0, Input::Metadata(Arc::new(image)));
-    let mut start = |id: &str| {
-        let request = GroupRequest::Transaction {
-            id: id.try_into().unwrap(),
-            operation: init(None),
-        };
-        outcome(
-            world
-                .step(
-                    0,
-                    Input::Request {
-                        ticket: Ticket(1),
-                        request,
-                    },
-                )
-                .unwrap(),
-        )
-        .err()
+    world.groups.limit_transactions(Durations {
+        timeout_ms_max: 3_600_000,
+        id_expiry_ms: 60_000,
+    });
+    let start = |timeout_ms| Operation::Init {
+        timeout_ms,
+        current: None,
+        random_id: 42,
     };
-    for index in 0..crate::group::transactions::TENANT_IDS_MAX {
-        assert_eq!(start(&format!("a.{index}")), None);
+
+    assert_eq!(world.transact(0, start(3_600_000)), producer(0));
+    let too_long = world.transact(0, start(3_600_001));
+    assert_eq!(too_long, Some(Err(InvalidTimeout)));
+    assert_eq!(world.state(30_000), State::Empty);
+    let expired = world.transact(60_000, Operation::Describe);
+    assert_eq!(expired, Some(Err(UnknownId)));
+}
+
+impl World {
+    /// Returns a coordinator whose cluster has a tenant with the prefix `a.`.
+    fn with_tenant() -> Self {
+        use crate::ids::{ClusterId, ControllerEpoch};
+        let cluster = ClusterId(uuid::Uuid::nil());
+        let mut image = Image::genesis(cluster, ControllerEpoch(1), BTreeMap::new());
+        let mut tenant = crate::wire::tenants::Tenant::default();
+        tenant.prefix = "a.".to_owned();
+        Arc::make_mut(&mut image.tenants).insert("a".to_owned(), tenant);
+
+        let mut world = Self::default();
+        world.step(0, Input::Metadata(Arc::new(image)));
+        world
     }
-    assert_eq!(
-        ["a.new", "a.0", "a", "b.0"].map(start),
-        [Some(TransactionError::TooManyIds), None, None, None]
-    );
+
+    fn transact_as(&mut self, now: Mono, id: &str, operation: Operation) -> Reply {
+        let id = id.try_into().unwrap();
+        let request = GroupRequest::Transaction { id, operation };
+        let ticket = Ticket(1);
+        let result = self.step(now, Input::Request { ticket, request });
+        result.map(outcome)
+    }
+
+    fn open_as(&mut self, now: Mono, id: &str) {
+        let add = Operation::Add(epoch(0), Participants::of_group(group()));
+        self.transact_as(now, id, add).unwrap().unwrap();
+    }
+
+    /// Creates a transactional id, and commits that many transactions with it.
+    fn use_id(&mut self, now: Mono, id: &str, transactions: usize) {
+        assert_eq!(self.transact_as(now, id, init(None)), producer(0), "{id}");
+        for _ in 0..transactions {
+            self.open_as(now, id);
+            self.transact_as(now, id, end(epoch(0), true, false));
+            assert_eq!(self.write_markers(now).1, producer(0));
+        }
+    }
+
+    fn has_id(&mut self, now: Mono, id: &str) -> bool {
+        self.transact_as(now, id, Operation::Describe) != Some(Err(UnknownId))
+    }
+}
+
+#[test]
+fn a_tenants_unused_ids_expire_first_and_then_the_oldest_that_were_used_once() {
+    let mut world = World::with_tenant();
+    world.use_id(0, "other", 0);
+    world.use_id(0, "a.quiet", 2);
+    world.use_id(0, "a.open", 0);
+    world.open_as(0, "a.open");
+    world.use_id(0, "a.oldest", 1);
+    for index in 5..TENANT_IDS_MAX {
+        world.use_id(1, &format!("a.{index}"), 1);
+    }
+    world.use_id(2, "a.newest", 1);
+    world.use_id(3, "a.unused", 0);
+
+    let now = 3 + TIMEOUT_MS;
+    world.use_id(now, "a.new", 0);
+
+    world.fail_over(now);
+    for id in ["other", "a.quiet", "a.open", "a.newest", "a.new"] {
+        assert!(world.has_id(now, id), "{id}");
+    }
+    for id in ["a.unused", "a.oldest"] {
+        let commit = world.transact_as(now, id, end(epoch(0), true, false));
+        assert_eq!(commit, Some(Err(UnknownId)), "{id}");
+    }
+}
+
+#[test]
+fn a_producer_that_has_just_started_is_not_displaced_by_the_next_ones() {
+    let mut world = World::with_tenant();
+    for index in 0..TENANT_IDS_MAX {
+        world.use_id(0, &format!("a.{index}"), 1);
+    }
+
+    world.use_id(1, "a.started", 0);
+    for index in 0..100 {
+        world.use_id(2, &format!("a.next-{index}"), 0);
+    }
+
+    assert!(world.has_id(2, "a.started"));
+}
+
+#[test]
+fn one_time_ids_stay_within_the_limit_and_displace_nobody_else() {
+    let mut world = World::with_tenant();
+    world.use_id(0, "a.unused", 0);
+    world.use_id(0, "once", 1);
+
+    for index in 0..IDS_MAX + 1_000 {
+        world.use_id(1, &format!("leaked-{index}"), 0);
+        assert!(world.groups.transactions.count() <= IDS_MAX);
+    }
+    for index in 0..500 {
+        world.use_id(2, &format!("a.{index}"), 0);
+    }
+
+    for id in ["a.unused", "once", "a.0"] {
+        assert!(world.has_id(2, id), "{id}");
+    }
+}
+
+#[test]
+fn a_new_id_is_refused_if_all_others_have_an_open_transaction() {
+    let mut world = World::with_tenant();
+    for index in 0..TENANT_IDS_MAX {
+        let id = format!("a.{index}");
+        world.use_id(0, &id, 0);
+        world.open_as(0, &id);
+    }
+
+    let refused = world.transact_as(0, "a.new", init(None));
+    assert_eq!(refused, Some(Err(TransactionError::TooManyIds)));
+    world.use_id(0, "b.new", 0);
 }

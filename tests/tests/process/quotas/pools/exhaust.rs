@@ -31,7 +31,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
-const POLICY_VIOLATION: i16 = 44;
+const INVALID_PRODUCER_ID_MAPPING: i16 = 49;
 const PRODUCE: i16 = 0;
 
 /// Creates topics with large owner fields. The team's share must be 1 %.
@@ -102,26 +102,32 @@ async fn alter(team: &Team, topic: &str, settings: Value) {
     team.json(1, &operation, &settings).await.expect(200);
 }
 
-/// Uses the team's share of one coordinator's ids, and checks that the neighbor still gets one.
+/// Exceeds the team's share of one coordinator's ids, and checks that only the team loses ids.
 pub(super) async fn transactional_ids(team: &Team, neighbor: &Team) {
     let ids = |team: &Team, stem: &str, count: usize| -> Vec<String> {
         of_one_coordinator(team, stem).take(count).collect()
     };
 
-    let leaked = ids(team, "leaked", TENANT_IDS_MAX);
-    join_all(leaked.chunks(50).map(|ids| start_producers(team, ids, 0))).await;
+    let mut oldest = start_producers(team, &ids(team, "oldest", 1)).await;
+    let mut other = start_producers(neighbor, &ids(neighbor, "first", 1)).await;
 
-    start_producers(team, &ids(team, "extra", 1), POLICY_VIOLATION).await;
-    start_producers(neighbor, &ids(neighbor, "first", 1), 0).await;
+    let leaked = ids(team, "leaked", TENANT_IDS_MAX);
+    join_all(leaked.chunks(50).map(|ids| start_producers(team, ids))).await;
+
+    let expired = oldest.end(false).await.unwrap();
+    assert_eq!(expired, INVALID_PRODUCER_ID_MAPPING);
+    assert_eq!(other.end(false).await.unwrap(), 0);
 }
 
-async fn start_producers(team: &Team, ids: &[String], expected_code: i16) {
-    let mut client = Client::new(team.cluster.place(1).kafka, Some(&team.token));
+/// Starts a producer with each id, and returns the last one.
+async fn start_producers(team: &Team, ids: &[String]) -> Transactor {
+    let client = Client::new(team.cluster.place(1).kafka, Some(&team.token));
+    let mut producer = Transactor::new(client, "", Version::Two);
     for id in ids {
-        let mut producer = Transactor::new(client, id, Version::Two);
-        assert_eq!(producer.start(60_000).await.unwrap(), expected_code, "{id}");
-        client = producer.client;
+        producer = Transactor::new(producer.client, id, Version::Two);
+        assert_eq!(producer.start(60_000).await.unwrap(), 0, "{id}");
     }
+    producer
 }
 
 /// Fills the memory of broker 1. A key counts once for each partition that its request writes to,
