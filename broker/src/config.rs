@@ -67,6 +67,9 @@ pub struct Args {
     /// --kafka-outside-port, for use with kubectl port-forward].
     #[arg(long, env = "PUBSUB_KAFKA_OUTSIDE_ADVERTISED")]
     kafka_outside_advertised: Option<String>,
+    /// Direct a Kafka consumer to an in-sync replica in the zone that its client.rack names.
+    #[arg(long, env = "PUBSUB_KAFKA_FETCH_FROM_ZONE")]
+    kafka_fetch_from_zone: bool,
     /// Create a missing topic when a Kafka client that may manage it asks for its metadata.
     #[arg(long, env = "PUBSUB_KAFKA_AUTO_CREATE_TOPICS")]
     kafka_auto_create_topics: bool,
@@ -232,6 +235,8 @@ pub struct Config {
     pub kafka_outside_addr: Option<(IpAddr, u16)>,
     /// The advertised address of `kafka_outside_addr`. With `None`, it is that port on `localhost`.
     pub kafka_outside_advertised: Option<String>,
+    /// Whether leaders direct Kafka consumers to a follower in their zone.
+    pub kafka_fetch_from_zone: bool,
     /// Whether a Kafka client's metadata request creates a missing topic.
     pub kafka_auto_create_topics: bool,
     /// The URL of the client listener. With `None`, it is derived from the bound address.
@@ -403,6 +408,7 @@ impl Args {
             ),
             probe_addr: self.probe_port.map(|port| (self.http_host, port)),
             kafka_addr: self.kafka_port.map(|port| (self.http_host, port)),
+            kafka_fetch_from_zone: self.kafka_fetch_from_zone,
             kafka_if_free: self.kafka_if_free,
             kafka_auto_create_topics: self.kafka_auto_create_topics,
             kafka_advertised: self.kafka_advertised.filter(|address| !address.is_empty()),

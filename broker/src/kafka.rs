@@ -13,6 +13,7 @@ pub(crate) mod outside;
 mod produce;
 mod sasl;
 mod throttle;
+mod topic_keys;
 mod topics;
 mod transactions;
 
@@ -73,6 +74,8 @@ pub(crate) struct Kafka {
     outside: Option<Node>,
     /// Whether `Metadata` requests create the topics that they name.
     auto_creates_topics: bool,
+    /// Whether leaders direct consumers to a follower in their zone.
+    fetches_from_zone: bool,
 }
 
 impl Kafka {
@@ -82,6 +85,15 @@ impl Kafka {
             started: Instant::now(),
             outside: None,
             auto_creates_topics,
+            fetches_from_zone: false,
+        }
+    }
+
+    /// Sets whether leaders direct consumers to a follower in their zone.
+    pub(crate) fn fetching_from_zone(self, fetches_from_zone: bool) -> Self {
+        Self {
+            fetches_from_zone,
+            ..self
         }
     }
 
@@ -195,6 +207,7 @@ struct Conversation {
     /// and sequence number if that producer must resend a failed batch before any later batch.
     lines: HashMap<TopicPartition, oneshot::Receiver<Option<Producer>>>,
     producing: Producing,
+    fetch_session: fetch::session::SessionSlot,
     throttle: Throttle,
     /// The connection's group membership state.
     member: Arc<groups::MemberState>,
@@ -220,6 +233,7 @@ impl Conversation {
             client: String::new(),
             lines: HashMap::new(),
             producing: Producing::default(),
+            fetch_session: fetch::session::SessionSlot::default(),
             throttle: Throttle::default(),
             member: Arc::default(),
         };
@@ -408,7 +422,9 @@ fn deferred(written: impl Future<Output = Writer> + Send + 'static) -> Answer {
 /// Returns the Kafka error code for a failed operation on a topic or one of its partitions.
 fn topic_code(error: &ServiceError) -> Code {
     match error.0.status {
-        401 | 403 => Code::TopicAuthorizationFailed,
+        // 401 means that the token ended while the request waited. It gets the retriable code below,
+        // because the client authenticates again, whereas this code would reach the application.
+        403 => Code::TopicAuthorizationFailed,
         404 => Code::UnknownTopicOrPartition,
         500 => Code::KafkaStorageError,
         // Clients do not retry after `PolicyViolation`, and they display the error message.

@@ -498,6 +498,7 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
     let service = Service::new(broker.clone(), shared.access(config.access, &broker));
     let api = listeners.api(&service, config.cors_origins, config.max_streams);
     let kafka = Kafka::new(service.clone(), config.kafka_auto_create_topics);
+    let kafka = kafka.fetching_from_zone(config.kafka_fetch_from_zone);
     let mut tasks =
         shutdown::Tasks::new(shared.fatal.clone(), stopping.clone(), opened.store.clone());
     let served = peer_api::Peers {

@@ -80,6 +80,7 @@ pub(crate) struct ServiceState {
     tails: tails::Tails,
     matches: selection::Matches,
     pub(crate) memory: Memory,
+    fetch_sessions: fetch::session_pool::SessionPool,
     quotas: quotas::Quotas,
     /// How much each end user has scanned.
     scans: end_users::scans::Scans,
@@ -115,6 +116,7 @@ impl Service {
             pages: Pages::default(),
             tails: tails::Tails::default(),
             matches: selection::Matches::default(),
+            fetch_sessions: fetch::session_pool::SessionPool::new(),
             quotas: quotas::Quotas::default(),
             scans: end_users::scans::Scans::default(),
             progress_pages: backup::progress::KeptPages::default(),

@@ -289,6 +289,8 @@ tls:
 kafka:
   # Serve the Kafka protocol on port 9092.
   enabled: false
+  # Direct a Kafka consumer to an in-sync replica in the zone that its client.rack names.
+  fetchFromZone: false
   # Create a missing topic when a Kafka client that may manage it asks for its metadata.
   autoCreateTopics: false
   # appProtocol of the Kafka ports in all Services, e.g. tcp.

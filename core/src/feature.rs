@@ -67,6 +67,8 @@ pub enum Feature {
     Notices,
     /// Brokers respond to [`crate::peer::Request::GroupReports`].
     GroupReports,
+    /// A Kafka consumer can wait for records at a follower in its zone.
+    FollowerFetching,
     /// Jobs can be snoozed, looked up and cancelled, and a queue can have a rate limit and jitter.
     /// Coordinators store the timeout that each job in flight was granted, and which records a
     /// queue passed over.
@@ -116,6 +118,7 @@ impl Feature {
             | Self::Transactions => 8,
             Self::Discard
             | Self::EndUserTokens
+            | Self::FollowerFetching
             | Self::Notices
             | Self::Selectors
             | Self::GroupReports

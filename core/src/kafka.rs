@@ -8,12 +8,46 @@ pub mod admin;
 pub mod answers;
 pub mod cluster;
 pub mod codec;
+pub mod fetch_session;
 pub mod groups;
 mod repeats;
 pub mod requests;
 pub mod transactions;
 
 use codec::{Malformed, Reader};
+use std::fmt;
+use uuid::Uuid;
+
+/// How a `Produce` or `Fetch` request identifies a topic.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TopicKey {
+    /// By name, up to version 12.
+    Name(String),
+    /// By id, from version 13 on (KIP-516).
+    Id(Uuid),
+}
+
+/// The topics of a `Produce` or `Fetch` request, with a value for each partition index.
+pub type ByTopic<T> = Vec<(TopicKey, Vec<(i32, T)>)>;
+
+impl TopicKey {
+    /// Returns the topic's name, if the request has it.
+    pub fn name(&self) -> Option<&str> {
+        match self {
+            Self::Name(name) => Some(name),
+            Self::Id(_) => None,
+        }
+    }
+}
+
+impl fmt::Display for TopicKey {
+    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Name(name) => to.write_str(name),
+            Self::Id(id) => write!(to, "{id}"),
+        }
+    }
+}
 
 /// A request type. The discriminant is its Kafka API key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,8 +144,8 @@ impl Api {
     /// Every API with its oldest supported version, its newest supported version, and its first
     /// flexible version.
     pub const ALL: [(Self, i16, i16, i16); 43] = [
-        (Self::Produce, 3, 12, 9),
-        (Self::Fetch, 4, 12, 12),
+        (Self::Produce, 3, 13, 9),
+        (Self::Fetch, 4, 17, 12),
         (Self::ListOffsets, 1, 10, 6),
         (Self::Metadata, 0, 13, 9),
         (Self::OffsetCommit, 2, 9, 8),
@@ -297,6 +331,7 @@ pub enum Code {
     NonEmptyGroup = 68,
     GroupIdNotFound = 69,
     FetchSessionIdNotFound = 70,
+    InvalidFetchSessionEpoch = 71,
     FencedLeaderEpoch = 74,
     UnknownLeaderEpoch = 75,
     OffsetNotAvailable = 78,
@@ -314,6 +349,7 @@ pub enum Code {
     ProducerFenced = 90,
     UnknownTopicId = 100,
     TransactionalIdNotFound = 105,
+    FetchSessionTopicIdError = 106,
     FencedMemberEpoch = 110,
     UnreleasedInstanceId = 111,
     UnsupportedAssignor = 112,

@@ -21,6 +21,7 @@ pub mod health;
 pub mod invariants;
 pub mod isolation;
 pub mod kafka;
+pub mod locality;
 pub mod lookup;
 pub mod memory;
 pub mod partition;

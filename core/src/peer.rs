@@ -172,6 +172,10 @@ pub struct Fetch {
     /// gets records of open or aborted transactions.
     #[serde(default)]
     pub isolation: Isolation,
+    /// Whether an `exact` reader may also wait for records at an in-sync follower. This concerns only
+    /// the broker that the reader is connected to, so it is not sent to others.
+    #[serde(skip)]
+    pub waits_at_follower: bool,
 }
 
 impl Fetch {

@@ -35,6 +35,8 @@ pub enum Pool {
     IdempotentProducers,
     /// The members of Kafka's classic group protocol that a broker tracks.
     KafkaMembers,
+    /// A broker's memory for the fetch sessions of Kafka consumers, in bytes.
+    FetchSessions,
     /// A broker's series of `pubsub_group_lag`.
     LagSeries,
     /// The queues whose dead letters a broker is writing.
@@ -45,7 +47,7 @@ pub enum Pool {
 
 impl Pool {
     /// All pools.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Metadata,
         Self::Grants,
         Self::TransactionalIds,
@@ -58,6 +60,7 @@ impl Pool {
         Self::ResponseMemory,
         Self::IdempotentProducers,
         Self::KafkaMembers,
+        Self::FetchSessions,
         Self::LagSeries,
         Self::DeadLetterWriters,
         Self::AdminChanges,
@@ -78,6 +81,7 @@ impl Pool {
             Self::ResponseMemory => "response_memory",
             Self::IdempotentProducers => "idempotent_producers",
             Self::KafkaMembers => "kafka_members",
+            Self::FetchSessions => "fetch_sessions",
             Self::LagSeries => "lag_series",
             Self::DeadLetterWriters => "dead_letter_writers",
             Self::AdminChanges => "admin_changes",

@@ -32,6 +32,8 @@ class Pubsub(Cluster):
         # With the default timeouts, the load of many JVM threads on a small machine can cause a failover.
         more = {"PUBSUB_KAFKA_AUTO_CREATE_TOPICS": "true", "PUBSUB_TIMEOUT_SCALE": "3"}
         more["PUBSUB_KAFKA_OUTSIDE_ADVERTISED"] = self.outside[1]
+        if "BROKER_ID" in environment:
+            more |= {"PUBSUB_ZONE": f"zone-{environment['BROKER_ID']}", "PUBSUB_KAFKA_FETCH_FROM_ZONE": "true"}
         super()._start(name, command, {**environment, **more})
 
     @property
@@ -72,6 +74,8 @@ class Kafka:
             "listeners": ",".join(roles.values()),
             "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT",
             "log.dirs": self.directory / str(number),
+            "broker.rack": f"zone-{number}",
+            "replica.selector.class": "org.apache.kafka.common.replica.RackAwareReplicaSelector",
             "sasl.enabled.mechanisms": "PLAIN",
             "listener.name.sasl_plaintext.plain.sasl.jaas.config": (
                 'org.apache.kafka.common.security.plain.PlainLoginModule required user_any="secret";'

@@ -1,6 +1,9 @@
 //! `Fetch`: records for Kafka clients.
 
-use super::{Conversation, Ended, Reply, each, millis, now, topic_code};
+pub(super) mod session;
+
+use super::topic_keys::lookup_code;
+use super::{Conversation, Ended, Reply, millis, now, topic_code};
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::fetch::{Cursor, Reading};
@@ -9,12 +12,12 @@ use crate::service::page::Page;
 use crate::service::topics::Topic;
 use futures::FutureExt;
 use futures::future::Either;
-use pubsub_core::ids::{LeaderEpoch, Offset, TopicPartition};
+use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use pubsub_core::isolation::Isolation;
-use pubsub_core::kafka::Code;
 use pubsub_core::kafka::answers::{self, Fetched};
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::requests::{self, FetchFrom};
+use pubsub_core::kafka::{ByTopic, Code};
 use pubsub_core::limits::{POLL_BYTES_MAX, POLL_TIMEOUT_MS_MAX};
 use pubsub_core::quota::Rate;
 use std::cmp::Ordering;
@@ -30,10 +33,48 @@ pub(super) fn place_in(
     index: i32,
 ) -> ResolvedPartition {
     let topic = topic.map_err(|error| topic_code(&error))?;
+    let at = partition_of(&topic, index)?;
+    Ok((topic, at))
+}
+
+fn partition_of(topic: &Topic, index: i32) -> Result<TopicPartition, Code> {
     let at = u32::try_from(index)
         .ok()
         .and_then(|index| topic.partition(index).ok());
-    Ok((topic, at.ok_or(Code::UnknownTopicOrPartition)?))
+    at.ok_or(Code::UnknownTopicOrPartition)
+}
+
+/// What a request reads.
+#[derive(Default)]
+struct Plan {
+    topics: Vec<Topic>,
+    /// The partitions to read, in the order of the request.
+    wanted: Vec<(TopicPartition, FetchFrom)>,
+    /// Every partition of the request, with its result unless it is in `wanted`.
+    decided: ByTopic<Option<Fetched>>,
+}
+
+impl Plan {
+    /// Returns whether the response should wait for records. An error or a preferred replica is
+    /// reported immediately.
+    fn may_wait(&self) -> bool {
+        let mut partitions = self.decided.iter().flat_map(|(_, partitions)| partitions);
+        !self.wanted.is_empty() && partitions.all(|(_, result)| result.is_none())
+    }
+}
+
+/// Fills the gaps in `decided` with the results that were read.
+fn complete(decided: ByTopic<Option<Fetched>>, read: Vec<Fetched>) -> ByTopic<Fetched> {
+    let mut read = read.into_iter();
+    let mut result_of = |(index, decided): (i32, Option<Fetched>)| {
+        (index, decided.or_else(|| read.next()).unwrap_or_default())
+    };
+
+    let topics = decided.into_iter().map(|(key, partitions)| {
+        let partitions = partitions.into_iter().map(&mut result_of);
+        (key, partitions.collect())
+    });
+    topics.collect()
 }
 
 impl Conversation {
@@ -50,15 +91,18 @@ impl Conversation {
         version: i16,
     ) -> Result<Reply, Ended> {
         let fetch = requests::Fetch::read(request, version)?;
-        if fetch.is_incremental {
-            // Brokers keep no fetch sessions. This error makes the client send a full request.
-            let refusal = now(response, |response| {
-                answers::fetch(response, version, 0, Code::FetchSessionIdNotFound, &[])
-            });
-            return Ok(Either::Left(refusal));
-        }
+        let (service, cx) = self.caller();
+        let slot = self.fetch_session.clone();
+        let held = match slot.take(&service, &cx, &fetch) {
+            Ok(held) => held,
+            Err(code) => {
+                let refusal = now(response, |response| {
+                    answers::fetch(response, version, 0, Err(code), &Vec::new())
+                });
+                return Ok(Either::Left(refusal));
+            }
+        };
 
-        let mut wait = millis(fetch.wait_ms, Duration::from_millis(POLL_TIMEOUT_MS_MAX));
         let bytes_max = usize::try_from(fetch.bytes_max)
             .unwrap_or(0)
             .min(POLL_BYTES_MAX);
@@ -67,65 +111,109 @@ impl Conversation {
             .min(bytes_max.max(1));
         let isolation = fetch.isolation;
 
-        let mut topics = Vec::<Topic>::new();
-        let mut wanted = Vec::new();
-        let resolved = each(fetch.topics, |name, index, from| {
-            // If a partition has an error, respond immediately instead of waiting for records in
-            // the other partitions.
-            let (topic, at) = self
-                .place(name, index)
-                .inspect_err(|_| wait = Duration::ZERO)?;
-            if topics.last().is_none_or(|last| last.id != topic.id) {
-                topics.push(topic);
+        // The outside port presents a single broker, so it has no zones. A follower serves its zone
+        // regardless of its own setting, which may differ from the leader's during a rollout.
+        let only_here = self.kafka.outside.is_none();
+        let zone = fetch.zone.filter(|_| only_here);
+        let waits_at_follower = zone.is_some_and(|zone| service.is_in_zone(zone));
+        let near = match zone {
+            Some(zone) if self.kafka.fetches_from_zone && !waits_at_follower => {
+                service.kafka_brokers_in(zone)
             }
-            wanted.push((at, from));
-            Ok(())
-        });
-        if bytes_min == 0 || wanted.is_empty() {
-            wait = Duration::ZERO;
+            Some(_) | None => Vec::new(),
+        };
+
+        let listed = match &held {
+            Some(held) => held.session.wanted(),
+            // An incremental request without a session has just removed the last partition.
+            None if fetch.is_incremental() => Vec::new(),
+            None => fetch.topics,
+        };
+        let plan = self.plan_fetch(listed, &near);
+
+        let mut until = Instant::now();
+        if bytes_min > 0 && plan.may_wait() {
+            until += millis(fetch.wait_ms, Duration::from_millis(POLL_TIMEOUT_MS_MAX));
         }
 
-        let (service, cx) = self.caller();
-        let until = Instant::now() + wait;
-        let only_here = self.kafka.outside.is_none();
         let throttle = self.throttle.clone();
         let reply = async move {
             let (fetched, lease) = fetched(
                 &service,
                 &cx,
-                (&topics, &wanted),
+                (&plan.topics, &plan.wanted),
                 (bytes_min, bytes_max),
                 until,
-                (isolation, only_here),
+                (isolation, only_here, waits_at_follower),
             )
             .await;
 
-            // `fetched` has one result for each partition that passed the lookup and authorization,
-            // in request order.
-            let mut fetched = fetched.into_iter();
-            let mut result_of = |(index, resolution): (i32, Result<(), Code>)| match resolution {
-                Ok(()) => (index, fetched.next().unwrap_or_default()),
-                Err(code) => (index, refused(code)),
-            };
-            let results = resolved.into_iter().map(|(name, partitions)| {
-                let partitions = partitions.into_iter().map(&mut result_of);
-                (name, partitions.collect())
-            });
+            let mut results = complete(plan.decided, fetched);
+            let mut session_id = 0;
+            if let Some(mut held) = held {
+                results = held.session.report(results);
+                session_id = held.session.id();
+                slot.put(held);
+            }
 
-            let names = topics.iter().map(|topic| topic.name.as_str());
+            let names = plan.topics.iter().map(|topic| topic.name.as_str());
             let exceeded = service.throttle(&cx, names, Rate::Read);
             let throttle_ms = throttle.mute(exceeded);
 
-            answers::fetch(
-                &mut response,
-                version,
-                throttle_ms,
-                Code::None,
-                &results.collect::<Vec<_>>(),
-            );
+            let session = Ok(session_id);
+            answers::fetch(&mut response, version, throttle_ms, session, &results);
             lease.send(response.finish().into())
         };
         Ok(Either::Right(reply.boxed()))
+    }
+
+    /// Looks up and authorizes the partitions of a request. `near` has the brokers to which the
+    /// consumer may be directed.
+    fn plan_fetch(&self, listed: ByTopic<FetchFrom>, near: &[BrokerId]) -> Plan {
+        let mut plan = Plan::default();
+        for (key, partitions) in listed {
+            let topic = self.topic_by_key(&key, Service::topic_to_read);
+            let topic = topic.map_err(|error| lookup_code(&key, &error));
+
+            let mut results = Vec::with_capacity(partitions.len());
+            for (index, from) in partitions {
+                let found = topic.as_ref().map_err(|code| *code);
+                let result = match found.and_then(|topic| partition_of(topic, index)) {
+                    Ok(at) => {
+                        let redirection = self.redirection(at, from, near);
+                        if redirection.is_none() {
+                            plan.wanted.push((at, from));
+                        }
+                        redirection
+                    }
+                    Err(code) => Some(refused(code)),
+                };
+                results.push((index, result));
+            }
+
+            plan.topics.extend(topic);
+            plan.decided.push((key, results));
+        }
+        plan
+    }
+
+    /// Returns the result that directs a consumer to a follower among `near`, if one can serve it.
+    fn redirection(
+        &self,
+        at: TopicPartition,
+        from: FetchFrom,
+        near: &[BrokerId],
+    ) -> Option<Fetched> {
+        let offset = Offset::try_from(from.offset).ok()?;
+        let (replica, view) = self.kafka.service.preferred_replica(at, offset, near)?;
+
+        Some(Fetched {
+            high_watermark: view.high_watermark,
+            log_start: view.log_start,
+            last_stable: view.last_stable(),
+            preferred_replica: Some(i32::try_from(replica.0).ok()?),
+            ..Fetched::default()
+        })
     }
 }
 
@@ -143,7 +231,7 @@ pub(crate) async fn fetched(
     (topics, wanted): (&[Topic], &[(TopicPartition, FetchFrom)]),
     (bytes_min, bytes_max): (usize, usize),
     until: Instant,
-    (isolation, only_here): (Isolation, bool),
+    (isolation, only_here, waits_at_follower): (Isolation, bool, bool),
 ) -> (Vec<Fetched>, Lease) {
     let cursors = wanted.iter().map(|(at, from)| {
         let offset = Offset::try_from(from.offset).unwrap_or(Offset::MAX);
@@ -157,6 +245,7 @@ pub(crate) async fn fetched(
     let cursors: Vec<_> = cursors.collect();
     let reading = Reading {
         only_here,
+        waits_at_follower,
         isolation,
         bytes_max: bytes_max.max(1),
         ..Reading::exact(service, topics, cx)
@@ -237,6 +326,7 @@ fn convert_page(
         last_stable: page.last_stable,
         aborted,
         batches,
+        preferred_replica: None,
     }
 }
 

@@ -26,7 +26,9 @@ pub(super) fn member_code(refused: &Refused) -> Code {
         Refused::InvalidTransactionalId => Code::InvalidRequest,
         Refused::NotCoordinator => Code::NotCoordinator,
         Refused::InvalidGroup => Code::InvalidGroupId,
-        Refused::Topic(error) if error.0.status == 503 => Code::CoordinatorNotAvailable,
+        Refused::Topic(error) if matches!(error.0.status, 401 | 503) => {
+            Code::CoordinatorNotAvailable
+        }
         Refused::Topic(error) => topic_code(error),
         Refused::MetadataTooLarge => Code::OffsetMetadataTooLarge,
         Refused::Pattern(_) => Code::InvalidRegularExpression,

@@ -4,7 +4,9 @@
 mod transactional;
 
 use super::outside::is_early;
+use super::topic_keys::lookup_code;
 use super::{Begun, Conversation, Kafka, millis, topic_code};
+use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::ServiceError;
 use crate::service::publish::{AppendOptions, Appending};
@@ -14,11 +16,11 @@ use futures::FutureExt;
 use futures::future::join_all;
 use pubsub_core::control::kafka_settings;
 use pubsub_core::feature::Feature;
-use pubsub_core::ids::{Offset, TopicPartition};
+use pubsub_core::ids::{Offset, TopicName, TopicPartition};
 use pubsub_core::kafka::answers::{self, Produced};
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::transactions::producer_of;
-use pubsub_core::kafka::{Code, requests};
+use pubsub_core::kafka::{Code, TopicKey, requests};
 use pubsub_core::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, REQUEST_TIMEOUT_MS_MAX};
 use pubsub_core::partition::{Acks, AppendError};
 use pubsub_core::quota::Rate;
@@ -55,6 +57,7 @@ impl Producing {
 
 /// A batch that waits for its acknowledgement.
 struct Pending {
+    topic: TopicName,
     append: Appending,
     uses_append_time: bool,
     log_start: Option<Offset>,
@@ -72,11 +75,25 @@ fn refused(code: Code, why: impl Into<String>) -> Produced {
     }
 }
 
-fn unknown_partition(name: &str, index: i32) -> Produced {
+fn unknown_partition(key: &TopicKey, index: i32) -> Produced {
     refused(
         Code::UnknownTopicOrPartition,
-        format!("there is no partition {name}/{index}"),
+        format!("there is no partition {key}/{index}"),
     )
+}
+
+fn failed_lookup(key: &TopicKey, index: i32, error: &ServiceError) -> Produced {
+    match key {
+        TopicKey::Name(_) if error.code() == ProblemCode::TopicNotFound => {
+            unknown_partition(key, index)
+        }
+        TopicKey::Name(_) => failed(error),
+        TopicKey::Id(id) => {
+            let cause = error.0.code_name();
+            let why = format!("cannot publish to the topic with id {id}: {cause}");
+            refused(lookup_code(key, error), why)
+        }
+    }
 }
 
 fn failed(error: &ServiceError) -> Produced {
@@ -91,7 +108,7 @@ impl Conversation {
         mut response: Writer,
         version: i16,
     ) -> Begun {
-        let produce = requests::Produce::read(request)?;
+        let produce = requests::Produce::read(request, version)?;
         let acks = match produce.acks {
             -1 => Some(Acks::All),
             0 => Some(Acks::None),
@@ -111,11 +128,11 @@ impl Conversation {
         // Submit every batch before this function returns and the connection's next request is
         // read. That keeps the batches of a partition in order.
         let mut topics = Vec::new();
-        for (name, partitions) in produce.topics {
+        for (key, partitions) in produce.topics {
             let mut batches = Vec::with_capacity(partitions.len());
             for (index, records) in partitions {
                 let submitted = match options {
-                    Some(options) => self.submit(name, index, records, &verdict, options).await,
+                    Some(options) => self.submit(&key, index, records, &verdict, options).await,
                     None => Err(refused(
                         Code::InvalidRequiredAcks,
                         "acks must be -1, 0 or 1",
@@ -123,13 +140,13 @@ impl Conversation {
                 };
                 batches.push((index, submitted));
             }
-            topics.push((name.to_owned(), batches));
+            topics.push((key, batches));
         }
 
         let written_topics = topics
             .iter()
-            .filter(|(_, batches)| batches.iter().any(|(_, submitted)| submitted.is_ok()))
-            .map(|(name, _)| name.as_str());
+            .filter_map(|(_, batches)| batches.iter().find_map(|(_, it)| it.as_ref().ok()))
+            .map(|pending| pending.topic.as_str());
         let exceeded = self
             .kafka
             .service
@@ -139,11 +156,11 @@ impl Conversation {
         let failure = Arc::clone(&self.producing.failure);
         let respond = async move {
             let mut results = Vec::with_capacity(topics.len());
-            for (name, batches) in topics {
+            for (key, batches) in topics {
                 let outcomes = batches.into_iter().map(|(index, submitted)| {
                     outcome(submitted).map(move |produced| (index, produced))
                 });
-                results.push((name, join_all(outcomes).await));
+                results.push((key, join_all(outcomes).await));
             }
 
             // With `acks=0` there is no response, so a failure closes the connection instead.
@@ -164,23 +181,20 @@ impl Conversation {
     /// Checks one partition's batch, and queues it behind the partition's earlier batches.
     async fn submit(
         &mut self,
-        name: &str,
+        key: &TopicKey,
         index: i32,
         records: &[u8],
         verdict: &Verdict,
         options: AppendOptions,
     ) -> Submitted {
         let service = self.kafka.service.clone();
-        let topic = service.topic_to_publish(&self.cx, name);
-        let topic = topic.map_err(|error| match error.code() {
-            ProblemCode::TopicNotFound => unknown_partition(name, index),
-            _ => failed(&error),
-        })?;
-        service.charge(&self.cx, name, Rate::Publish, records.len());
+        let topic = self.topic_by_key(key, Service::topic_to_publish);
+        let topic = topic.map_err(|error| failed_lookup(key, index, &error))?;
+        service.charge(&self.cx, topic.name.as_str(), Rate::Publish, records.len());
 
         let partition = u32::try_from(index).ok();
         let at = partition.and_then(|partition| topic.partition(partition).ok());
-        let at = at.ok_or_else(|| unknown_partition(name, index))?;
+        let at = at.ok_or_else(|| unknown_partition(key, index))?;
 
         // The coordinator assigns a number to each transaction. The leader appends the first batch
         // of a transaction only if the batch carries that number.
@@ -207,6 +221,7 @@ impl Conversation {
         }
 
         Ok(Pending {
+            topic: topic.name.clone(),
             append,
             uses_append_time: topic.entry.config.uses_append_time(),
             log_start: service.log_start_here(at),

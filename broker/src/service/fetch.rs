@@ -6,6 +6,8 @@ mod minimum;
 pub(crate) mod originals;
 mod replica;
 pub(crate) mod rotation;
+pub(crate) mod session_pool;
+mod zones;
 
 use crate::peer::link::LinkError;
 use crate::peer::patience::while_responsible;
@@ -118,6 +120,8 @@ pub(crate) struct Reading<'a> {
     /// Whether the reader gets batches exactly as they are stored, as Kafka clients do. If set, the
     /// partitions are read in the order given. See [`Fetch::exact`].
     pub(crate) exact: bool,
+    /// See [`Fetch::waits_at_follower`].
+    pub(crate) waits_at_follower: bool,
     /// The isolation level, which determines whether reads end at the high watermark or at the last
     /// stable offset. It applies only if `exact` is set. See [`Fetch::isolation`].
     pub(crate) isolation: Isolation,
@@ -162,6 +166,7 @@ impl<'a> Reading<'a> {
             newest: false,
             only_here: false,
             exact: true,
+            waits_at_follower: false,
             isolation: Isolation::ReadUncommitted,
             records_max: u32::MAX,
             bytes_max: 1,

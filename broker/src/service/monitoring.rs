@@ -232,6 +232,7 @@ impl Monitor<'_> {
         let delayed = self.0.broker.inner.delayed.fullest();
         self.show_pool(Pool::DelayedPublishes, delayed, DELAY_WAITING_MAX);
         self.0.show_waiting_changes();
+        self.0.show_fetch_sessions();
 
         if let Some(image) = self.0.broker.image() {
             self.show_pool(Pool::Metadata, image.bytes(), METADATA_BYTES_MAX);

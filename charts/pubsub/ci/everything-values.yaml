@@ -99,6 +99,7 @@ metrics:
     enabled: true
 kafka:
   enabled: true
+  fetchFromZone: true
   autoCreateTopics: true
   appProtocol: tcp
   outside:

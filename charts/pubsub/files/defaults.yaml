@@ -123,6 +123,7 @@ tls:
   names: []
 kafka:
   enabled: false
+  fetchFromZone: false
   autoCreateTopics: false
   appProtocol: ""
   outside:

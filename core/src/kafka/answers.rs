@@ -2,7 +2,7 @@
 //! written.
 
 use super::codec::Writer;
-use super::{Api, Code};
+use super::{Api, ByTopic, Code, TopicKey};
 use crate::feature::Feature;
 use crate::ids::Offset;
 use crate::isolation::Aborted;
@@ -182,9 +182,26 @@ pub type OfPartition<T> = (i32, T);
 /// A topic name with the results for its partitions.
 pub type OfTopic<T> = (String, Vec<OfPartition<T>>);
 
-fn topics<T>(to: &mut Writer, topics: &[OfTopic<T>], mut partition: impl FnMut(&mut Writer, &T)) {
-    to.list(topics, |to, (name, partitions)| {
-        to.string(name).list(partitions, |to, (index, said)| {
+fn topics<T>(to: &mut Writer, topics: &[OfTopic<T>], partition: impl FnMut(&mut Writer, &T)) {
+    keyed_topics(to, topics, |to, name| _ = to.string(name), partition);
+}
+
+fn topic_key(to: &mut Writer, key: &TopicKey) {
+    match key {
+        TopicKey::Name(name) => to.string(name),
+        TopicKey::Id(id) => to.uuid(*id),
+    };
+}
+
+fn keyed_topics<K, T>(
+    to: &mut Writer,
+    topics: &[(K, Vec<OfPartition<T>>)],
+    write_key: impl Fn(&mut Writer, &K),
+    mut partition: impl FnMut(&mut Writer, &T),
+) {
+    to.list(topics, |to, (key, partitions)| {
+        write_key(to, key);
+        to.list(partitions, |to, (index, said)| {
             to.i32(*index);
             partition(to, said);
             to.tags();
@@ -215,8 +232,8 @@ pub struct Produced {
 }
 
 /// Writes a Produce response.
-pub fn produce(to: &mut Writer, v: i16, throttle_ms: i32, all: &[OfTopic<Produced>]) {
-    topics(to, all, |to, produced| {
+pub fn produce(to: &mut Writer, v: i16, throttle_ms: i32, all: &ByTopic<Produced>) {
+    keyed_topics(to, all, topic_key, |to, produced| {
         to.i16(produced.code as i16);
         optional_offset(to, produced.base_offset);
         to.i64(produced.append_time_ms.unwrap_or(-1));
@@ -246,25 +263,33 @@ pub struct Fetched {
     pub aborted: Option<Vec<Aborted>>,
     /// The fetched record batches. Each batch is complete.
     pub batches: Vec<Bytes>,
+    /// The broker from which the consumer should read this partition instead (KIP-392).
+    pub preferred_replica: Option<i32>,
 }
 
 impl Fetched {
-    /// Returns whether this result should be sent without waiting, because it has records or an
-    /// error.
+    /// Returns whether this result should be sent without waiting, because it has records, an
+    /// error or a preferred replica.
     pub fn tells(&self) -> bool {
-        self.code != Code::None || !self.batches.is_empty()
+        self.code != Code::None || !self.batches.is_empty() || self.preferred_replica.is_some()
     }
 }
 
-/// Writes a Fetch response. `code` is the error code for the whole request.
-pub fn fetch(to: &mut Writer, v: i16, throttle_ms: i32, code: Code, all: &[OfTopic<Fetched>]) {
+/// Writes a Fetch response. `session` is the id of the fetch session, which is 0 for none, or the
+/// error code for the whole request.
+pub fn fetch(
+    to: &mut Writer,
+    v: i16,
+    throttle_ms: i32,
+    session: Result<i32, Code>,
+    all: &ByTopic<Fetched>,
+) {
     to.i32(throttle_ms);
     if v >= 7 {
-        // Session id 0 means that no fetch session was created. This broker never creates one, so
-        // every fetch request must list all its partitions.
-        to.i16(code as i16).i32(0);
+        let code = session.err().unwrap_or(Code::None);
+        to.i16(code as i16).i32(session.unwrap_or(0));
     }
-    topics(to, all, |to, fetched| {
+    keyed_topics(to, all, topic_key, |to, fetched| {
         // Some clients store a partition's watermarks even if the fetch failed for that partition,
         // so send −1 when they are unknown.
         let known =
@@ -284,7 +309,7 @@ pub fn fetch(to: &mut Writer, v: i16, throttle_ms: i32, code: Code, all: &[OfTop
             None => to.no_list(),
         };
         if v >= 11 {
-            to.i32(-1);
+            to.i32(fetched.preferred_replica.unwrap_or(-1));
         }
         to.bytes(&fetched.batches);
     });

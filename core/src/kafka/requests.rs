@@ -1,7 +1,7 @@
 //! Decoders for requests. They keep only the fields that Pubsub uses. `v` is the request's version.
 
 use super::codec::{Malformed, Reader};
-use super::repeats;
+use super::{ByTopic, TopicKey, repeats};
 use crate::isolation::Isolation;
 use crate::limits::{PARTITIONS_MAX, TOPIC_NAME_BYTES_MAX};
 use crate::record::timestamps::TimeQuery;
@@ -11,6 +11,10 @@ use uuid::Uuid;
 pub type OfPartition<T> = (i32, T);
 /// A topic, and its partitions.
 pub type OfTopic<'a, T> = (&'a str, Vec<OfPartition<T>>);
+type Keyed<K, T> = (K, Vec<OfPartition<T>>);
+
+/// The first version of `Produce` and `Fetch` that identifies topics by id.
+const TOPIC_IDS_FROM: i16 = 13;
 
 /// Reads a list of topics, each with its partitions. If a partition is listed twice, `merge`
 /// combines the two entries.
@@ -18,13 +22,14 @@ pub type OfTopic<'a, T> = (&'a str, Vec<OfPartition<T>>);
 /// The request is malformed if a topic exceeds the limit on name length or partition count. The
 /// response repeats the name in every partition's error, so it could otherwise be huge. Real
 /// clients list only partitions that exist, and so stay within both limits.
-fn topics<'a, T>(
+fn keyed_topics<'a, K: Ord + Clone, T>(
     from: &mut Reader<'a>,
+    key: impl Fn(&mut Reader<'a>) -> Result<K, Malformed>,
     mut partition: impl FnMut(&mut Reader<'a>) -> Result<OfPartition<T>, Malformed>,
     merge: impl FnMut(&mut T, T),
-) -> Result<Vec<OfTopic<'a, T>>, Malformed> {
+) -> Result<Vec<Keyed<K, T>>, Malformed> {
     let topic = |from: &mut Reader<'a>| {
-        let name = from.string()?;
+        let key = key(from)?;
         let partitions = from.list(|from| {
             let read = partition(from)?;
             from.tags()?;
@@ -32,16 +37,39 @@ fn topics<'a, T>(
         });
         let partitions = partitions?.unwrap_or_default();
         from.tags()?;
-        Ok((name, partitions))
+        Ok((key, partitions))
     };
     let topics = repeats::partitions(from.list(topic)?.unwrap_or_default(), merge);
-    let can_exist = |(name, partitions): &OfTopic<'_, T>| {
-        name.len() <= TOPIC_NAME_BYTES_MAX && partitions.len() <= PARTITIONS_MAX as usize
-    };
-    if topics.iter().all(can_exist) {
-        Ok(topics)
+
+    let most = PARTITIONS_MAX as usize;
+    if topics.iter().any(|(_, listed)| listed.len() > most) {
+        return Err(Malformed);
+    }
+    Ok(topics)
+}
+
+/// Like [`keyed_topics`], for requests that identify topics by name in every version.
+fn topics<'a, T>(
+    from: &mut Reader<'a>,
+    partition: impl FnMut(&mut Reader<'a>) -> Result<OfPartition<T>, Malformed>,
+    merge: impl FnMut(&mut T, T),
+) -> Result<Vec<OfTopic<'a, T>>, Malformed> {
+    keyed_topics(from, topic_name, partition, merge)
+}
+
+fn topic_name<'a>(from: &mut Reader<'a>) -> Result<&'a str, Malformed> {
+    let name = from.string()?;
+    if name.len() > TOPIC_NAME_BYTES_MAX {
+        return Err(Malformed);
+    }
+    Ok(name)
+}
+
+fn topic_key(from: &mut Reader<'_>, v: i16) -> Result<TopicKey, Malformed> {
+    if v >= TOPIC_IDS_FROM {
+        from.uuid().map(TopicKey::Id)
     } else {
-        Err(Malformed)
+        topic_name(from).map(|name| TopicKey::Name(name.to_owned()))
     }
 }
 
@@ -56,7 +84,7 @@ pub struct Produce<'a> {
     /// How long to wait for the acknowledgements, in milliseconds.
     pub timeout_ms: i32,
     /// The record batch for each partition, grouped by topic.
-    pub topics: Vec<OfTopic<'a, &'a [u8]>>,
+    pub topics: ByTopic<&'a [u8]>,
 }
 
 impl<'a> Produce<'a> {
@@ -65,13 +93,14 @@ impl<'a> Produce<'a> {
     /// # Errors
     /// [`Malformed`]. A request that lists a partition twice is also malformed, because the
     /// response has only one result per partition and could not report on both batches.
-    pub fn read(from: &mut Reader<'a>) -> Result<Self, Malformed> {
+    pub fn read(from: &mut Reader<'a>, v: i16) -> Result<Self, Malformed> {
         let transactional_id = from.nullable_string()?;
         let acks = from.i16()?;
         let timeout_ms = from.i32()?;
         let mut repeated = false;
         let batch = |from: &mut Reader<'a>| Ok((from.i32()?, from.bytes()?.unwrap_or_default()));
-        let topics = topics(from, batch, |_, _| repeated = true)?;
+        let key = |from: &mut Reader<'a>| topic_key(from, v);
+        let topics = keyed_topics(from, key, batch, |_, _| repeated = true)?;
         if repeated {
             Err(Malformed)
         } else {
@@ -107,11 +136,18 @@ pub struct Fetch<'a> {
     pub bytes_max: i32,
     /// The isolation level, which determines how far the client reads.
     pub isolation: Isolation,
-    /// Whether this is an incremental fetch, which lists only the partitions that have changed
-    /// since the previous request of its fetch session.
-    pub is_incremental: bool,
+    /// The fetch session, or 0 for none.
+    pub session_id: i32,
+    /// 0 opens a session, and −1 uses none. Any other epoch continues a session.
+    pub session_epoch: i32,
+    /// Whether this version identifies topics by id.
+    pub uses_topic_ids: bool,
     /// The partitions and offsets to read.
-    pub topics: Vec<OfTopic<'a, FetchFrom>>,
+    pub topics: ByTopic<FetchFrom>,
+    /// The partitions to remove from the session.
+    pub forgotten: Vec<(TopicKey, Vec<i32>)>,
+    /// The consumer's `client.rack`.
+    pub zone: Option<&'a str>,
 }
 
 impl<'a> Fetch<'a> {
@@ -120,20 +156,18 @@ impl<'a> Fetch<'a> {
     /// # Errors
     /// [`Malformed`].
     pub fn read(from: &mut Reader<'a>, v: i16) -> Result<Self, Malformed> {
-        let _replica = from.i32()?;
+        if v < 15 {
+            let _replica = from.i32()?;
+        }
         let wait_ms = from.i32()?;
         let bytes_min = from.i32()?;
         let bytes_max = from.i32()?;
         let isolation = isolation(from)?;
-        let (_session, session_epoch) = if v >= 7 {
+        let (session_id, session_epoch) = if v >= 7 {
             (from.i32()?, from.i32()?)
         } else {
             (0, -1)
         };
-        // A fetch with session epoch 0 starts a new fetch session, and a fetch with epoch −1 uses
-        // no session. Both are full fetches. Any other epoch continues a session, so the fetch is
-        // incremental.
-        let is_incremental = !matches!(session_epoch, -1 | 0);
         let partition = |from: &mut Reader<'a>| {
             let index = from.i32()?;
             let leader_epoch = if v >= 9 { from.i32()? } else { -1 };
@@ -153,16 +187,52 @@ impl<'a> Fetch<'a> {
                 },
             ))
         };
-        let topics = topics(from, partition, repeats::keep_last)?;
+        let key = |from: &mut Reader<'a>| topic_key(from, v);
+        let topics = keyed_topics(from, key, partition, repeats::keep_last)?;
+        let forgotten = if v >= 7 { forgotten(from, v)? } else { vec![] };
+        let zone = if v >= 11 {
+            from.nullable_string()?
+        } else {
+            None
+        };
+
         Ok(Self {
             wait_ms,
             bytes_min,
             bytes_max,
             isolation,
-            is_incremental,
+            session_id,
+            session_epoch,
+            uses_topic_ids: v >= TOPIC_IDS_FROM,
             topics,
+            forgotten,
+            zone: zone.filter(|zone| !zone.is_empty()),
         })
     }
+
+    /// Returns whether the client asks for a new fetch session.
+    pub fn opens_session(&self) -> bool {
+        self.session_epoch == 0
+    }
+
+    /// Returns whether the request lists only what has changed since the previous request of its
+    /// fetch session.
+    pub fn is_incremental(&self) -> bool {
+        !matches!(self.session_epoch, -1 | 0)
+    }
+}
+
+fn forgotten(from: &mut Reader<'_>, v: i16) -> Result<Vec<(TopicKey, Vec<i32>)>, Malformed> {
+    let topics = from.list(|from| {
+        let key = topic_key(from, v)?;
+        let indices = from.list(Reader::i32)?.unwrap_or_default();
+        from.tags()?;
+        Ok((key, indices))
+    })?;
+
+    let topics = repeats::merged(topics.unwrap_or_default(), Extend::extend).into_iter();
+    let topics = topics.map(|(key, indices)| (key, repeats::unique(indices)));
+    Ok(topics.collect())
 }
 
 fn isolation(from: &mut Reader<'_>) -> Result<Isolation, Malformed> {

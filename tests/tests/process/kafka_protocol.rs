@@ -5,6 +5,7 @@ mod access;
 mod fetch;
 mod metadata;
 mod offsets;
+mod sessions;
 
 use anyhow::ensure;
 use pubsub_core::kafka::Api;

@@ -3,6 +3,7 @@
 use super::refused;
 use crate::kafka::outside::is_early;
 use crate::kafka::{Conversation, transactions};
+use crate::service::Service;
 use crate::service::transactions::{NOT_ENABLED, Transactor, Verified};
 use pubsub_core::ids::{LeaderEpoch, TopicPartition};
 use pubsub_core::kafka::answers::Produced;
@@ -120,8 +121,8 @@ impl Conversation {
         produce: &Produce<'_>,
     ) -> Vec<(TopicPartition, (LeaderEpoch, Producer))> {
         let mut batches = Vec::new();
-        for (name, partitions) in &produce.topics {
-            let Ok(topic) = self.kafka.service.topic_to_publish(&self.cx, name) else {
+        for (key, partitions) in &produce.topics {
+            let Ok(topic) = self.topic_by_key(key, Service::topic_to_publish) else {
                 continue;
             };
 

@@ -11,6 +11,7 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::isolation::{Aborted, Isolation};
+use pubsub_core::locality::may_wait_at_follower;
 use pubsub_core::partition::{ReplicaView, Role};
 use pubsub_core::peer::{Fetch, FetchPartition};
 use pubsub_core::record::Batch;
@@ -133,11 +134,20 @@ impl Service {
         let at = wanted.partition;
         let from = wanted.from;
 
+        let image = fetch.waits_at_follower.then(|| self.broker.image());
+        let image = image.flatten();
+        let may_wait = |seen: &ReplicaView| {
+            let entry = image.as_ref().and_then(|image| image.partition(at));
+            entry.is_some_and(|entry| may_wait_at_follower(entry, self.id, seen, from))
+        };
+
         let page = self.broker.view(at).and_then(|view| {
             let seen = view.borrow();
             let may_serve = match seen.role {
                 Role::Leader => true,
-                Role::Follower => !fetch.exact || is_readable(&seen, from, fetch.isolation),
+                Role::Follower => {
+                    !fetch.exact || is_readable(&seen, from, fetch.isolation) || may_wait(&seen)
+                }
                 Role::Offline => false,
             };
             may_serve.then(|| Page {

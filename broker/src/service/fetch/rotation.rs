@@ -690,6 +690,7 @@ impl Reading<'_> {
             newest: false,
             exact: self.exact,
             isolation: self.isolation,
+            waits_at_follower: self.waits_at_follower,
         }
     }
 

@@ -69,6 +69,9 @@
 {{- if .Values.kafka.enabled }}
 - {name: PUBSUB_KAFKA_PORT, value: "9092"}
 {{- end }}
+{{- if .Values.kafka.fetchFromZone }}
+- {name: PUBSUB_KAFKA_FETCH_FROM_ZONE, value: "true"}
+{{- end }}
 {{- if .Values.kafka.autoCreateTopics }}
 - {name: PUBSUB_KAFKA_AUTO_CREATE_TOPICS, value: "true"}
 {{- end }}

@@ -12,9 +12,9 @@ use std::fmt::Debug;
 /// `i32`, and `numbers` an array of `i64`.
 fn layout(api: Api) -> &'static str {
     match api {
-        Api::Produce => "name i16 i32 [ name [ i32 bytes ] ]",
+        Api::Produce => "name i16 i32 [ name:0-12 uuid:13- [ i32 bytes ] ]",
         Api::Fetch => {
-            "i32 i32 i32 i32 i8 i64:7- [ name [ i32 i32:9- i64 i32:12- i64:5- i32 ] ] [:7- name indices ] name:11-"
+            "i32:0-14 i32 i32 i32 i8 i64:7- [ name:0-12 uuid:13- [ i32 i32:9- i64 i32:12- i64:5- i32 ] ] [:7- name:0-12 uuid:13- indices ] name:11-"
         }
         Api::ListOffsets => "i32 i8:2- [ name [ i32 i32:4- i64 ] ] i32:10-",
         Api::Metadata => "[ uuid:10- name ] i8:4- i8:8-10 i8:8-",
@@ -70,7 +70,7 @@ fn decode(api: Api, from: &mut Reader<'_>, v: i16) -> Result<String, Malformed> 
         format!("{decoded:?}")
     }
     match api {
-        Api::Produce => requests::Produce::read(from).map(text),
+        Api::Produce => requests::Produce::read(from, v).map(text),
         Api::Fetch => requests::Fetch::read(from, v).map(text),
         Api::ListOffsets => requests::list_offsets(from, v).map(text),
         Api::Metadata => requests::metadata(from, v).map(text),

@@ -266,6 +266,8 @@ impl Case {
                 let expected = match (api, self.loss) {
                     (Api::Heartbeat, Loss::TopicGrant) => &[REBALANCE_IN_PROGRESS][..],
                     (Api::Heartbeat, Loss::GroupGrant) => &[UNKNOWN_MEMBER_ID],
+                    // NOT_LEADER_OR_FOLLOWER makes the client retry, and so authenticate again.
+                    (Api::Fetch, Loss::Token) => &[6],
                     _ => &DENIED,
                 };
                 ensure!(

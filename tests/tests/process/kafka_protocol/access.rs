@@ -2,6 +2,7 @@
 //! creation enabled.
 
 use super::metadata::{INVALID_TOPIC, Metadata, UNKNOWN_TOPIC, Wanted, describe};
+use super::sessions::{NOT_LEADER, Request, SESSION_NOT_FOUND};
 use super::{WAIT_MAX, exchange, versions};
 use anyhow::ensure;
 use pubsub_client::peer_auth::PeerSecret;
@@ -9,7 +10,7 @@ use pubsub_client::ticket;
 use pubsub_core::access::Subject;
 use pubsub_core::kafka::Api;
 use pubsub_core::kafka::codec::Reader;
-use pubsub_tests::cluster::await_condition::eventually;
+use pubsub_tests::cluster::await_condition::{eventually, scaled};
 use pubsub_tests::cluster::shared::Shared;
 use pubsub_tests::cluster::{Cluster, SECRET, Settings};
 use pubsub_tests::http::{Answer, Content, Http};
@@ -76,6 +77,56 @@ async fn connect(cluster: &Cluster, name: &str, topics: &str, allow: &[&str]) ->
     )
     .await
     .unwrap()
+}
+
+/// Creates a topic, and opens a fetch session as the service account of the same name, which may read
+/// it. Returns the connection and the session's id.
+async fn open_session(cluster: &Cluster, name: &str) -> (Connection, i32) {
+    let path = format!("/admin/topics?name={name}&rf=1&wait=ready");
+    administer(cluster, "POST", &path, None).await.expect(200);
+    let mut kafka = connect(cluster, name, name, &["read"]).await;
+
+    let session = eventually("the topic is served", WAIT_MAX, async || {
+        let opened = Request::full(name).send(&mut kafka).await;
+        ensure!(opened.partitions == [(0, -1, 0)], "{opened:?}");
+        Ok(opened.session)
+    })
+    .await;
+    (kafka, session)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fetch_session_serves_nobody_else_and_does_not_outlast_a_grant() {
+    let cluster = CLUSTER.get().await;
+    let name = "in-session";
+    let (mut kafka, session) = open_session(&cluster, name).await;
+    let next = Request::full(name).next(session, 1);
+
+    let mut other = connect(&cluster, "outsider", name, &["read"]).await;
+    assert_eq!(next.send(&mut other).await.code, SESSION_NOT_FOUND);
+
+    // This replaces the grant of the session's owner.
+    connect(&cluster, name, name, &["publish"]).await;
+    let denied = next.waiting().send(&mut kafka).await;
+    assert_eq!(denied.partitions, [(TOPIC_AUTHORIZATION_FAILED, -1, 0)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fetch_that_outlasts_its_token_gets_a_retriable_error() {
+    let cluster = CLUSTER.get().await;
+    let name = "outlasted";
+    open_session(&cluster, name).await;
+    let token = ticket::issue(
+        &PeerSecret::new(SECRET).unwrap(),
+        Subject::ServiceAccount(format!("shop/{name}")),
+        scaled(Duration::from_secs(3)),
+    );
+    let kafka = Connection::authenticated(cluster.place(1).kafka, &token).await;
+    let mut kafka = kafka.unwrap();
+
+    let response = Request::full(name).waiting().send(&mut kafka).await;
+
+    assert_eq!(response.partitions, [(NOT_LEADER, -1, 0)]);
 }
 
 /// Opens a connection, and returns it with the error code of its handshake.

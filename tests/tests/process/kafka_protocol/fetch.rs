@@ -39,7 +39,7 @@ async fn fetch(kafka: &mut Connection, v: i16, wanted: Wanted<'_>) -> (i16, i64,
                 .i32(wanted.bytes_min)
                 .i32(1 << 20)
                 .i8(1);
-            let to = if v >= 7 { to.i32(0).i32(0) } else { to };
+            let to = if v >= 7 { to.i32(0).i32(-1) } else { to };
             write_partition(to, wanted.topic, |to| {
                 let to = (if v >= 9 { to.i32(-1) } else { to }).i64(wanted.offset);
                 let to = if v >= 12 { to.i32(-1) } else { to };
@@ -89,7 +89,8 @@ async fn every_version_returns_records_and_reports_errors_without_waiting() {
         bytes_min: 1,
         wait_ms: FOREVER_MS,
     };
-    for v in versions(Api::Fetch) {
+    // The tests in `sessions` cover the versions with topic ids.
+    for v in versions(Api::Fetch).filter(|v| *v < 13) {
         for (wanted, expected) in [
             (all, (0, 2, 2)),
             (
