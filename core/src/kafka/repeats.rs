@@ -49,7 +49,7 @@ pub(super) fn partitions<K: Ord + Clone, V>(
 }
 
 /// Like [`partitions`], but for partition indices without values.
-pub(super) fn indices<K: Ord + Clone>(topics: Vec<(K, Vec<i32>)>) -> Vec<(K, Vec<i32>)> {
+pub(super) fn indices(topics: Vec<(&str, Vec<i32>)>) -> Vec<(&str, Vec<i32>)> {
     merged(topics, Extend::extend)
         .into_iter()
         .map(|(name, indices)| (name, unique(indices)))
