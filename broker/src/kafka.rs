@@ -13,6 +13,7 @@ pub(crate) mod outside;
 mod produce;
 mod sasl;
 mod throttle;
+mod topic_keys;
 mod topics;
 mod transactions;
 
@@ -75,6 +76,8 @@ pub(crate) struct Kafka {
     auto_creates_topics: bool,
     /// The number of partitions of a new topic whose creator specifies none.
     default_partitions: u32,
+    /// Whether leaders direct consumers to a follower in their zone.
+    fetches_from_zone: bool,
 }
 
 impl Kafka {
@@ -85,12 +88,21 @@ impl Kafka {
             outside: None,
             auto_creates_topics,
             default_partitions: 1,
+            fetches_from_zone: false,
         }
     }
 
     pub(crate) fn with_default_partitions(self, default_partitions: u32) -> Self {
         Self {
             default_partitions,
+            ..self
+        }
+    }
+
+    /// Sets whether leaders direct consumers to a follower in their zone.
+    pub(crate) fn fetching_from_zone(self, fetches_from_zone: bool) -> Self {
+        Self {
+            fetches_from_zone,
             ..self
         }
     }
@@ -205,6 +217,7 @@ struct Conversation {
     /// and sequence number if that producer must resend a failed batch before any later batch.
     lines: HashMap<TopicPartition, oneshot::Receiver<Option<Producer>>>,
     producing: Producing,
+    fetch_session: fetch::session::SessionSlot,
     throttle: Throttle,
     /// The connection's group membership state.
     member: Arc<groups::MemberState>,
@@ -230,6 +243,7 @@ impl Conversation {
             client: String::new(),
             lines: HashMap::new(),
             producing: Producing::default(),
+            fetch_session: fetch::session::SessionSlot::default(),
             throttle: Throttle::default(),
             member: Arc::default(),
         };
@@ -418,7 +432,9 @@ fn deferred(written: impl Future<Output = Writer> + Send + 'static) -> Answer {
 /// Returns the Kafka error code for a failed operation on a topic or one of its partitions.
 fn topic_code(error: &ServiceError) -> Code {
     match error.0.status {
-        401 | 403 => Code::TopicAuthorizationFailed,
+        // 401 means that the token ended while the request waited. It gets the retriable code below,
+        // because the client authenticates again, whereas this code would reach the application.
+        403 => Code::TopicAuthorizationFailed,
         404 => Code::UnknownTopicOrPartition,
         500 => Code::KafkaStorageError,
         // Clients do not retry after `PolicyViolation`, and they display the error message.

@@ -72,6 +72,8 @@ pub enum Feature {
     Notices,
     /// Brokers respond to [`crate::peer::Request::GroupReports`].
     GroupReports,
+    /// A Kafka consumer can wait for records at a follower in its zone.
+    FollowerFetching,
     /// Jobs can be snoozed, looked up and cancelled, and a queue can have a rate limit and jitter.
     /// Coordinators store the timeout that each job in flight was granted, and which records a
     /// queue passed over.
@@ -127,6 +129,7 @@ impl Feature {
             Self::Discard
             | Self::EndUserTokens
             | Self::ForgottenAborts
+            | Self::FollowerFetching
             | Self::Notices
             | Self::Selectors
             | Self::UnderscoreTopics

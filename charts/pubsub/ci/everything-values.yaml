@@ -101,6 +101,7 @@ metrics:
     enabled: true
 kafka:
   enabled: true
+  fetchFromZone: true
   autoCreateTopics: true
   numPartitions: 3
   appProtocol: tcp

@@ -125,6 +125,7 @@ tls:
   names: []
 kafka:
   enabled: false
+  fetchFromZone: false
   autoCreateTopics: false
   numPartitions: 1
   appProtocol: ""
