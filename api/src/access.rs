@@ -1,7 +1,9 @@
 //! Principals, and the grants that give them permissions.
 
 pub mod accounts;
+pub mod scram;
 
+use scram::{ScramIdentity, ScramUser};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -139,6 +141,9 @@ pub struct GrantSpec {
     /// Groups of OIDC users: `issuer:group`, or a prefix followed by `*`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub user_groups: Vec<String>,
+    /// Users that Kafka clients log in as with SCRAM. List a name twice to rotate its password.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub scram_users: Vec<ScramUser>,
     /// Topic names, or prefixes followed by `*`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub topics: Vec<String>,
@@ -216,16 +221,27 @@ pub enum Identity {
     Token(String),
     /// A user of an OIDC issuer.
     User(Arc<User>),
+    /// A SCRAM user of one or more grants.
+    Scram(Arc<ScramIdentity>),
 }
 
 impl Identity {
-    /// Converts this identity to a [`Subject`]. Returns `None` for an OIDC user.
+    /// Returns whether both identities are the same caller. An OIDC user's groups can change
+    /// between logins, so they are not compared.
+    pub fn is_same_principal(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::User(one), Self::User(other)) => one.name == other.name,
+            _ => self == other,
+        }
+    }
+
+    /// Converts this identity to a [`Subject`]. Returns `None` for an OIDC or SCRAM user.
     pub fn into_subject(self) -> Option<Subject> {
         match self {
             Self::Administrator => Some(Subject::Administrator),
             Self::ServiceAccount(name) => Some(Subject::ServiceAccount(name)),
             Self::Token(sha256) => Some(Subject::Token(sha256)),
-            Self::User(_) => None,
+            Self::User(_) | Self::Scram(_) => None,
         }
     }
 }
@@ -247,6 +263,7 @@ impl fmt::Display for Identity {
             Self::ServiceAccount(name) => write!(f, "service account {name}"),
             Self::Token(sha256) => write!(f, "the token {}…", sha256.get(..8).unwrap_or_default()),
             Self::User(user) => write!(f, "user {}", user.name),
+            Self::Scram(user) => write!(f, "SCRAM user {}", user.name),
         }
     }
 }
@@ -458,6 +475,25 @@ impl GrantSpec {
         }
     }
 
+    /// Returns this grant as the brokers list it, without SCRAM passwords and verifiers.
+    #[must_use]
+    pub fn without_secrets(mut self) -> Self {
+        for user in &mut self.scram_users {
+            user.password = None;
+            user.verifier = None;
+        }
+        self
+    }
+
+    /// Returns whether this grant lists any principal.
+    pub fn has_principals(&self) -> bool {
+        !(self.service_accounts.is_empty()
+            && self.tokens.is_empty()
+            && self.users.is_empty()
+            && self.user_groups.is_empty()
+            && self.scram_users.is_empty())
+    }
+
     /// Returns whether this grant uses anything that [`Grant`] lacks: users, user groups or the
     /// `monitor` permission.
     pub fn is_extended(&self) -> bool {
@@ -472,19 +508,20 @@ impl GrantSpec {
             tokens,
             users,
             user_groups,
+            scram_users,
             topics,
             groups,
             allow,
         } = self;
         let fault = subjects_fault(service_accounts, tokens, users, user_groups)
+            .or_else(|| scram::users_fault(scram_users))
             .or_else(|| patterns_fault("topics", topics))
             .or_else(|| patterns_fault("groups", groups));
         if fault.is_some() {
             return fault;
         }
-        let fault = if service_accounts.len() + tokens.len() + users.len() + user_groups.len() == 0
-        {
-            "the grant applies to nobody: set service_accounts, tokens, users or user_groups"
+        let fault = if !self.has_principals() {
+            "the grant applies to nobody: set service_accounts, tokens, users, user_groups or scram_users"
         } else if allow.is_empty() || (topics.is_empty() && groups.is_empty()) {
             "the grant allows nothing: set topics or groups (* for all), and list the permitted actions in the \
              allow field"

@@ -8,6 +8,7 @@ mod end_user;
 mod jwt;
 pub(crate) mod oidc;
 mod principal;
+pub(crate) mod scram;
 
 pub(crate) use denied::Denied;
 pub(crate) use end_user::{EndUser, Scope};
@@ -510,6 +511,11 @@ impl Access {
                     "{subject} is not listed in any grant, or has expired. A grant is a rule that gives \
                      permissions to tokens: ask an administrator to add the token's SHA-256 hash to a \
                      grant"
+                )))
+            }
+            rights if matches!(subject, Identity::Scram(_)) && !rights.is_known() => {
+                Err(Denied::Unknown(format!(
+                    "no grant lists {subject} with this password any more"
                 )))
             }
             rights => decide(rights),

@@ -184,8 +184,7 @@ struct Conversation {
     /// The deadline by which the connection must authenticate, or be closed. `None` if it has
     /// authenticated, or if authentication is not required.
     login_deadline: Option<tokio::time::Instant>,
-    /// Whether the next frame is a SASL message and not a request.
-    expects_raw_sasl: bool,
+    sasl: sasl::Sasl,
     /// The client id from the request header.
     client: String,
     /// Keeps the appends to each partition in order. Used only on the outside port, which serves
@@ -216,7 +215,7 @@ impl Conversation {
             kafka,
             cx,
             login_deadline,
-            expects_raw_sasl: false,
+            sasl: sasl::Sasl::default(),
             client: String::new(),
             lines: HashMap::new(),
             producing: Producing::default(),
@@ -313,8 +312,8 @@ impl Conversation {
     /// Starts a request. The steps that must run in the order of arrival are completed before this
     /// function returns. The remaining steps run in the returned future.
     async fn begin(&mut self, frame: &[u8]) -> Result<Reply, Ended> {
-        if std::mem::take(&mut self.expects_raw_sasl) {
-            return self.authenticate_raw(frame).map(Either::Left);
+        if let Some(answer) = self.sasl_frame(frame)? {
+            return Ok(Either::Left(answer));
         }
         let (head, mut request) = match Head::read(frame) {
             Err(HeadError::NewerVersions { correlation }) => {
@@ -342,7 +341,7 @@ impl Conversation {
                 answers::api_versions(to, v, Code::None, self.kafka.service.has_transactions())
             }),
             Api::SaslHandshake => self.handshake(requests::sasl_handshake(request)?, to, v),
-            Api::SaslAuthenticate => self.authenticate(requests::sasl_token(request)?, to, v)?,
+            Api::SaslAuthenticate => self.authenticate(requests::sasl_message(request)?, to, v)?,
             _ if self.cx.is_authenticated().is_err() => return Err(Ended::Unknown),
             Api::Metadata => self.metadata(request, to, v).await?,
             Api::FindCoordinator

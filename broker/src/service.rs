@@ -16,6 +16,7 @@ mod end_users;
 pub(crate) mod error;
 pub(crate) mod events;
 pub(crate) mod fetch;
+mod grants;
 pub(crate) mod groups;
 mod holdings;
 mod levels;

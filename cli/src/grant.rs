@@ -4,6 +4,7 @@ use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, table};
 use clap::{Args, Subcommand, ValueEnum};
+use pubsub_core::access::scram::ScramUser;
 use pubsub_core::access::{GrantSpec, GrantSpecs, Permission, TokenHash};
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ Examples:
   pubsub grant set billing --service-account billing/worker --topic orders --allow publish
   pubsub grant set readers --service-account 'audit/*' --topic 'in.*' --group 'audit.*' --allow read
   pubsub grant set partner --token-sha256 HASH --topic orders --allow publish
+  pubsub grant set shop --scram-user shop=password.txt --topic orders --allow publish
   pubsub grant set on-call --user-group corp:sre --topic '*' --group '*' --allow monitor
 
 An existing grant with the same name is replaced entirely.";
@@ -59,6 +61,9 @@ pub(crate) struct SetArgs {
     /// Grant access to the members of this OIDC group, such as corp:team-a
     #[arg(long, value_name = "ISSUER:GROUP")]
     user_group: Vec<String>,
+    /// Grant access to Kafka clients that log in through SCRAM with this user name and the password in this file
+    #[arg(long, value_name = "NAME=FILE")]
+    scram_user: Vec<String>,
     /// A topic that the grant covers, or a prefix such as 'invoices.*'
     #[arg(long, value_name = "TOPIC")]
     topic: Vec<String>,
@@ -103,6 +108,9 @@ pub(crate) async fn run(command: GrantCommand) -> Result<(), Failure> {
             grant.tokens = args.token_sha256.into_iter().map(token).collect();
             grant.users = args.user;
             grant.user_groups = args.user_group;
+            for argument in &args.scram_user {
+                grant.scram_users.push(scram_user(argument)?);
+            }
             grant.topics = args.topic;
             grant.groups = args.group;
             grant.allow = args.allow.into_iter().map(permission).collect();
@@ -136,6 +144,17 @@ pub(crate) async fn run(command: GrantCommand) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Reads `NAME=FILE`. Errors do not quote the file name, which may be a password by mistake.
+fn scram_user(argument: &str) -> Result<ScramUser, Failure> {
+    let (name, file) = argument.split_once('=').ok_or_else(|| {
+        Failure::usage("--scram-user takes NAME=FILE, where the file holds the password")
+    })?;
+    let text = std::fs::read_to_string(file).map_err(|error| {
+        Failure::local(format!("cannot read the password file of {name}: {error}"))
+    })?;
+    Ok(ScramUser::new(name, text.trim_end_matches(['\r', '\n'])))
+}
+
 fn listed(grants: &GrantSpecs) -> String {
     if grants.is_empty() {
         return "no grants; create one with `pubsub grant set`".to_owned();
@@ -159,6 +178,8 @@ fn listed(grants: &GrantSpecs) -> String {
                 .iter()
                 .map(|group| format!("user group {group}")),
         );
+        let scram_users = grant.scram_users.iter();
+        subjects.extend(scram_users.map(|user| format!("SCRAM user {}", user.name)));
         let allow: Vec<_> = grant.allow.iter().map(ToString::to_string).collect();
         rows.add_row([
             name.clone(),

@@ -15,6 +15,21 @@ impl Admin {
         self.transport.json(Request::get("/admin/grants")).await
     }
 
+    /// Returns all grants with the verifiers of their SCRAM users, for a backup.
+    ///
+    /// # Errors
+    /// See [`CallError`].
+    pub async fn export_grants(&self) -> Result<GrantSpecs, CallError> {
+        // Brokers without SCRAM do not know the parameter, so send it only if it is needed.
+        let listed = self.grant_specs().await?;
+        if listed.values().all(|grant| grant.scram_users.is_empty()) {
+            return Ok(listed);
+        }
+
+        let request = Request::get("/admin/grants").query("verifiers", true);
+        self.transport.json(request).await
+    }
+
     /// Creates a grant, or replaces the grant with that name.
     ///
     /// # Errors

@@ -32,6 +32,8 @@ pub enum Feature {
     Deduplication,
     /// Grants can name OIDC users and user groups, and can give the `monitor` permission.
     ExtendedGrants,
+    /// Grants can hold SCRAM users, and brokers forward requests on behalf of such users.
+    ScramUsers,
     /// Coordinators store how long each group has been idle, so that idle groups can expire. A
     /// coordinator of an older release would not reset that time when the group is used.
     GroupExpiry,
@@ -116,6 +118,7 @@ impl Feature {
             | Self::Transactions => 8,
             Self::Discard
             | Self::EndUserTokens
+            | Self::ScramUsers
             | Self::Notices
             | Self::Selectors
             | Self::GroupReports

@@ -5,6 +5,7 @@
 //! objects, so no finalizer is needed. Grants that were created manually on the brokers under other
 //! names are left alone.
 
+mod passwords;
 mod plan;
 
 use crate::config::Watched;
@@ -24,9 +25,10 @@ use plan::{IGNORED, OF_TENANTS, Planned};
 use pubsub_client::Client;
 use pubsub_client::transport::Request;
 use pubsub_core::access::GrantSpec;
+use pubsub_core::access::scram::ScramUser;
 use pubsub_core::wire::error::ProblemCode;
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::{info, warn};
@@ -38,6 +40,8 @@ const AGAIN: Duration = Duration::from_secs(3);
 /// How long to wait for further watch events before reconciling, so that one reconciliation covers
 /// them all.
 const TOGETHER: Duration = Duration::from_millis(100);
+/// The condition reason for a `Grant` with a SCRAM user whose password cannot be read.
+const SECRET_UNAVAILABLE: &str = "SecretUnavailable";
 
 /// The status, reason and message of an object's `Ready` condition.
 type Verdict = (&'static str, &'static str, String);
@@ -50,6 +54,9 @@ pub(crate) struct Grants {
     home: String,
     /// The watched namespaces, plus the operator's own namespace.
     watched: Watched,
+    /// The SCRAM users that were last sent for each grant. The brokers list only their names, so
+    /// this is how a changed password is noticed.
+    sent: BTreeMap<String, Vec<ScramUser>>,
 }
 
 impl Grants {
@@ -64,12 +71,13 @@ impl Grants {
             brokers,
             home,
             watched,
+            sent: BTreeMap::new(),
         }
     }
 
     /// Keeps the brokers' grants in sync with the `Grant` objects until the future is dropped.
     /// Dropping the future is safe, because every reconciliation compares the complete state.
-    pub(crate) async fn follow(self) {
+    pub(crate) async fn follow(mut self) {
         let mut watch = Watch::<Grant>::start(&self.context.kube, &self.watched);
         let mut tenancy = self.context.tenancy.subscribe();
         let mut logged = None;
@@ -97,8 +105,8 @@ impl Grants {
 
     /// Reconciles all `Grant` objects once. `tenancy` is `None` until the tenants are known. In
     /// that case, only the objects in the operator's own namespace are reconciled.
-    async fn pass(&self, tenancy: Option<&Tenancy>) -> anyhow::Result<()> {
-        let home = &self.home;
+    async fn pass(&mut self, tenancy: Option<&Tenancy>) -> anyhow::Result<()> {
+        let home = &self.home.clone();
         let none = Tenancy::default();
         let scope = tenancy.map_or_else(
             || Watched::Namespaces([home.clone()].into()),
@@ -143,6 +151,7 @@ impl Grants {
         {
             self.revoke(name).await?;
         }
+        self.sent.retain(|name, _| declared.contains(name));
         // If the status of one object cannot be written, continue with the remaining objects and
         // return the error at the end. One object's failure must not block the grants of other
         // teams.
@@ -152,6 +161,7 @@ impl Grants {
             let verdict = self
                 .apply(
                     &name,
+                    object,
                     planned,
                     known.get(&name),
                     !session["subject"].is_null(),
@@ -222,30 +232,54 @@ impl Grants {
     }
 
     async fn apply(
-        &self,
+        &mut self,
         name: &str,
+        object: &Grant,
         planned: &Planned,
         was: Option<&GrantSpec>,
         is_enforced: bool,
     ) -> anyhow::Result<Verdict> {
-        let grant = match planned {
-            Ok(grant) => grant,
+        let mut grant = match planned {
+            Ok(grant) => grant.clone(),
             Err((reason, message)) => return Ok(("False", reason, message.clone())),
         };
-        if was != Some(grant) {
-            if let Err(error) = self.brokers.admin().set_grant_spec(name, grant).await {
+        let still = if was.is_some() {
+            "; the previous version is still in force"
+        } else {
+            ""
+        };
+
+        let found = match passwords::read(&self.context.kube, object).await {
+            Ok(found) => found,
+            Err(error) => {
+                let message = format!("cannot read a Secret: {error}{still}");
+                return Ok(("False", SECRET_UNAVAILABLE, message));
+            }
+        };
+        grant.scram_users = found.users;
+
+        let is_current = was == Some(&grant.clone().without_secrets())
+            && (grant.scram_users.is_empty() || self.sent.get(name) == Some(&grant.scram_users));
+        if found.missing.is_some() && !grant.has_principals() {
+            if was.is_some() {
+                self.revoke(name).await?;
+            }
+        } else if !is_current {
+            // After a failure, it is unknown which passwords the brokers have.
+            self.sent.remove(name);
+            if let Err(error) = self.brokers.admin().set_grant_spec(name, &grant).await {
                 let Some(problem) = error.problem() else {
                     return Err(error).context("apply a grant");
                 };
-                let still = if was.is_some() {
-                    "; the previous version is still in force"
-                } else {
-                    ""
-                };
                 return Ok(("False", "Refused", format!("{}{still}", problem.detail)));
             }
+            self.sent.insert(name.to_owned(), grant.scram_users);
             info!(grant = name, "applied to the brokers");
             self.context.topic_is_ready.notify_one();
+        }
+
+        if let Some(message) = found.missing {
+            return Ok(("False", SECRET_UNAVAILABLE, message));
         }
         Ok(if is_enforced {
             (

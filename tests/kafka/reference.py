@@ -9,6 +9,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
+import httpx
 from cluster import Cluster, eventually, free_port
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient
@@ -23,6 +24,9 @@ JAVA = [
     "-cp",
     f"{os.environ['KAFKA_BUILT']}:{os.environ['KAFKA_JARS']}/*",
 ]
+#: The users that the differential test logs in as.
+SCRAM_USERS = {"ann": "pencil", "bob": "pencil"}
+SCRAM_MECHANISMS = ["SCRAM-SHA-256", "SCRAM-SHA-512"]
 
 
 class Pubsub(Cluster):
@@ -38,6 +42,12 @@ class Pubsub(Cluster):
     def sasl(self) -> str:
         """An address that accepts SASL."""
         return self.kafka[0]
+
+    def add_scram_users(self) -> None:
+        """Create the users that Kafka gets when its storage is formatted."""
+        users = [{"name": name, "password": password} for name, password in SCRAM_USERS.items()]
+        grant = {"scram_users": users, "topics": ["*"], "allow": ["read"]}
+        httpx.put(f"{self.url(1)}/admin/grants/scram", json=grant, timeout=60, trust_env=False).raise_for_status()
 
 
 class Kafka:
@@ -72,7 +82,7 @@ class Kafka:
             "listeners": ",".join(roles.values()),
             "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT",
             "log.dirs": self.directory / str(number),
-            "sasl.enabled.mechanisms": "PLAIN",
+            "sasl.enabled.mechanisms": ",".join(["PLAIN", *SCRAM_MECHANISMS]),
             "listener.name.sasl_plaintext.plain.sasl.jaas.config": (
                 'org.apache.kafka.common.security.plain.PlainLoginModule required user_any="secret";'
             ),
@@ -88,11 +98,19 @@ class Kafka:
             "group.consumer.heartbeat.interval.ms": 1000,
             "group.consumer.min.heartbeat.interval.ms": 1000,
         }
+        users = []
+        for mechanism in SCRAM_MECHANISMS:
+            prefix = f"listener.name.sasl_plaintext.{mechanism.lower()}"
+            settings[f"{prefix}.sasl.jaas.config"] = "org.apache.kafka.common.security.scram.ScramLoginModule required;"
+            # Kafka allows re-authentication only in a session that expires.
+            settings[f"{prefix}.connections.max.reauth.ms"] = 3_600_000
+            for name, password in SCRAM_USERS.items():
+                users += ["--add-scram", f"{mechanism}=[name={name},password={password}]"]
         file = self.directory / f"{number}.properties"
         file.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
         with open(self.directory / f"{number}.log", "wb") as log:
             format_storage = ["kafka.tools.StorageTool", "format", "-t", "cHVic3ViLWJlbmNoLTAwMQ", "-c", file]
-            subprocess.run([*JAVA, *format_storage], stdout=log, check=True)
+            subprocess.run([*JAVA, *format_storage, *users], stdout=log, check=True)
 
     def heal(self) -> None:
         """Resume or start every broker, and wait until all are known."""

@@ -360,6 +360,7 @@ fn grant_for(subject: &Identity, what: What<'_>, allow: &str) -> String {
         Identity::ServiceAccount(name) => format!("serviceAccounts [{name}]"),
         Identity::Token(sha256) => format!("tokens [{{sha256: {sha256}}}]"),
         Identity::User(user) => format!("users [{}] (or userGroups)", user.name),
+        Identity::Scram(user) => format!("scramUsers [{}]", user.name),
         _ => return "nobody may".to_owned(),
     };
     let names = match what {

@@ -159,11 +159,8 @@ pub(super) fn principal_to_store(
 }
 
 fn is_caller(cx: &Context, named: &Identity) -> bool {
-    match (cx.principal.identity(), named) {
-        // A user's groups can change between logins.
-        (Some(Identity::User(caller)), Identity::User(named)) => caller.name == named.name,
-        (caller, _) => caller == Some(named),
-    }
+    let caller = cx.principal.identity();
+    caller.is_some_and(|caller| caller.is_same_principal(named))
 }
 
 /// Checks that the caller may copy a group's failed records to the topic `to`. The caller needs

@@ -25,13 +25,17 @@ impl Service {
         self.topic(cx, name).await
     }
 
-    /// Returns all grants of the cluster.
+    /// Returns all grants of the cluster, without the verifiers of their SCRAM users.
     ///
     /// # Errors
     /// 401 if the caller is not authenticated, 403 if the caller is not an administrator.
     pub(crate) async fn grants(&self, cx: &Context) -> ServiceResult<GrantSpecs> {
         cx.may_administer()?;
-        Ok(self.image().await?.grants.as_ref().clone())
+        let grants = self.image().await?.grants.as_ref().clone();
+        Ok(grants
+            .into_iter()
+            .map(|(name, grant)| (name, grant.without_secrets()))
+            .collect())
     }
 
     /// Returns the keys that verify service account tokens.

@@ -4,6 +4,7 @@
 //! silently drop it. A backup gets the oldest version that can hold its content, so that it stays
 //! usable after a rollback.
 
+use pubsub_core::access::GrantSpec;
 use pubsub_core::backup::Progress;
 use pubsub_core::control::image::TopicConfig;
 use pubsub_core::wire::tenants::Tenant;
@@ -70,6 +71,15 @@ const PROGRESS_FIELDS: &[&str] = &[
     "redriven",
 ];
 const REDRIVEN_FIELDS: &[&str] = &["topic", "ranges"];
+const GRANT_FIELDS: &[&str] = &[
+    "service_accounts",
+    "tokens",
+    "users",
+    "user_groups",
+    "topics",
+    "groups",
+    "allow",
+];
 const TENANT_FIELDS: &[&str] = &["prefix", "members", "quotas", "owner"];
 const QUOTA_FIELDS: &[&str] = &[
     "stored_bytes",
@@ -93,6 +103,11 @@ pub(super) fn is_extended_queue(settings: &WorkSettings) -> bool {
 pub(super) fn is_extended_progress(progress: &Progress) -> bool {
     has_other_fields(progress, PROGRESS_FIELDS)
         || has_other_fields(&progress.redriven, REDRIVEN_FIELDS)
+}
+
+/// Returns whether a grant needs an extended format.
+pub(super) fn is_extended_grant(grant: &GrantSpec) -> bool {
+    has_other_fields(grant, GRANT_FIELDS)
 }
 
 /// Returns whether a tenant needs an extended format.

@@ -3,7 +3,9 @@
 
 use super::delayed::{Waiting, collect};
 use super::destination::Destination;
-use super::format::{is_extended_progress, is_extended_tenant, is_extended_topic};
+use super::format::{
+    is_extended_grant, is_extended_progress, is_extended_tenant, is_extended_topic,
+};
 use super::manifest::{Manifest, SavedTopic};
 use super::partition::Source;
 use super::spool::{SPOOL_BYTES, Spool};
@@ -23,9 +25,11 @@ pub(super) async fn save(
 ) -> Result<(), Failure> {
     if manifest.with_grants {
         let admin = client.admin();
-        manifest.grants = to
-            .write_lines("grants.jsonl".into(), admin.grant_specs().await?)
-            .await?;
+        let grants = admin.export_grants().await?;
+        if grants.values().any(is_extended_grant) {
+            manifest.extend_format();
+        }
+        manifest.grants = to.write_lines("grants.jsonl".into(), grants).await?;
 
         let tenants = admin.tenants().await?;
         if tenants.iter().any(|it| is_extended_tenant(&it.tenant)) {

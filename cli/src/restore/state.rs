@@ -211,7 +211,7 @@ pub(super) async fn create_grants(
     let mut restored = 0;
     while let Some((name, grant)) = lines.line::<(String, GrantSpec)>().await? {
         match existing.get(&name) {
-            Some(other) if *other != grant => {
+            Some(other) if *other != grant.clone().without_secrets() => {
                 say(&format!(
                     "[WARN] grant {name} exists and differs from the backup: it was not changed"
                 ));

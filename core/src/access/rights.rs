@@ -71,11 +71,15 @@ impl Rights {
         rights.administrator = *identity == Identity::Administrator
             || rights.admit(identity, (&accounts, &[], &users, &groups), now_ms);
         for (name, it) in grants {
-            if rights.admit(
-                identity,
-                (&it.service_accounts, &it.tokens, &it.users, &it.user_groups),
-                now_ms,
-            ) {
+            let is_listed = match identity {
+                Identity::Scram(caller) => it.scram_users.iter().any(|user| user.is(caller)),
+                _ => rights.admit(
+                    identity,
+                    (&it.service_accounts, &it.tokens, &it.users, &it.user_groups),
+                    now_ms,
+                ),
+            };
+            if is_listed {
                 rights
                     .held
                     .push((Source::Grant(name.as_str().into()), it.clone()));

@@ -22,7 +22,9 @@ fn check_level(image: &Image, level: u16) -> Result<(), Refusal> {
     if image.feature_level >= level {
         return Ok(());
     }
-    let which = if level > Feature::Grants.level() {
+    let which = if level >= Feature::ScramUsers.level() {
+        "grants with scram_users"
+    } else if level > Feature::Grants.level() {
         "grants with users, user_groups or monitor"
     } else {
         "grants"
@@ -52,6 +54,9 @@ pub(super) fn set(image: &Image, name: &str, grant: Option<&GrantSpec>) -> Resul
     if let Some(fault) = grant.and_then(GrantSpec::fault) {
         return Err(invalid(fault));
     }
+    if let Some(fault) = grant.and_then(|grant| verifiers_fault(image, name, grant)) {
+        return Err(invalid(fault));
+    }
     if grant.is_some() && !image.grants.contains_key(name) && image.grants.len() >= GRANTS_MAX {
         return Err(invalid(format!(
             "the limit of {GRANTS_MAX} grants is reached: merge some of them"
@@ -61,6 +66,31 @@ pub(super) fn set(image: &Image, name: &str, grant: Option<&GrantSpec>) -> Resul
         name: name.to_owned(),
         grant: grant.cloned(),
     }]))
+}
+
+/// Returns an error message unless every SCRAM user has a verifier, with the same salt as the other
+/// users of that name. A login offers only one salt, so a user with another could never log in.
+fn verifiers_fault(image: &Image, name: &str, grant: &GrantSpec) -> Option<String> {
+    grant.scram_users.iter().find_map(|user| {
+        let Some(verifier) = &user.verifier else {
+            return Some(format!("SCRAM user {:?} needs a password", user.name));
+        };
+
+        let others = image.grants.iter().filter(|(other, _)| *other != name);
+        let conflicts = others
+            .flat_map(|(_, other)| &other.scram_users)
+            .chain(&grant.scram_users)
+            .filter(|other| other.name == user.name)
+            .filter_map(|other| other.verifier.as_ref())
+            .any(|other| other.salt != verifier.salt);
+        conflicts.then(|| {
+            format!(
+                "SCRAM user {:?} already exists with another salt: set the grant with the user's \
+                 password instead of a verifier",
+                user.name
+            )
+        })
+    })
 }
 
 /// Returns the operation that replaces the keys that verify service account tokens.
@@ -94,6 +124,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::access::Permission;
+    use crate::access::scram::{ScramKeys, ScramUser, ScramVerifier};
     use crate::control::fixture::{self, done};
 
     #[test]
@@ -148,6 +179,36 @@ mod tests {
             Err(Refusal::NotYet { .. })
         ));
         assert!(at(Feature::ExtendedGrants.level()).is_ok());
+    }
+
+    #[test]
+    fn scram_users_wait_for_their_level_and_are_stored_as_verifiers_with_one_salt() {
+        let grant = |user: ScramUser| {
+            let mut grant = GrantSpec::default();
+            grant.scram_users = vec![user];
+            grant.topics = vec!["a".to_owned()];
+            grant.allow = [Permission::Read].into();
+            grant
+        };
+        let salted = |salt: u8| {
+            let sha256 = ScramKeys::new(&[0; 32], &[0; 32]);
+            let sha512 = ScramKeys::new(&[0; 64], &[0; 64]);
+            let mut user = ScramUser::named("ann");
+            user.verifier = Some(ScramVerifier::new(&[salt; 16], sha256, sha512));
+            grant(user)
+        };
+        let mut image = fixture::image(3);
+
+        image.feature_level = Feature::ScramUsers.level() - 1;
+        let early = set(&image, "one", Some(&salted(1)));
+        assert!(matches!(early, Err(Refusal::NotYet { .. })));
+
+        image.feature_level = Feature::ScramUsers.level();
+        let image = done(&image, &set(&image, "one", Some(&salted(1))).unwrap().ops);
+        assert!(set(&image, "two", Some(&salted(1))).is_ok());
+        assert!(set(&image, "one", Some(&salted(2))).is_ok());
+        assert!(set(&image, "two", Some(&salted(2))).is_err());
+        assert!(set(&image, "two", Some(&grant(ScramUser::new("bob", "pencil")))).is_err());
     }
 
     #[test]

@@ -359,16 +359,16 @@ pub fn sasl_handshake(to: &mut Writer, code: Code, mechanisms: &[&str]) {
     });
 }
 
-/// Writes a SaslAuthenticate response. `outcome` is the session lifetime in milliseconds, or the
-/// error message.
-pub fn sasl_authenticate(to: &mut Writer, v: i16, outcome: Result<i64, &str>) {
-    let (code, why) = match outcome {
-        Ok(_) => (Code::None, None),
-        Err(why) => (Code::SaslAuthenticationFailed, Some(why)),
+/// Writes a SaslAuthenticate response. `outcome` is the server's SASL message with the session
+/// lifetime in milliseconds, or the error message.
+pub fn sasl_authenticate(to: &mut Writer, v: i16, outcome: Result<(Bytes, i64), &str>) {
+    let (code, why, (message, lifetime_ms)) = match outcome {
+        Ok(accepted) => (Code::None, None, accepted),
+        Err(why) => (Code::SaslAuthenticationFailed, Some(why), (Bytes::new(), 0)),
     };
-    to.i16(code as i16).nullable_string(why).bytes(&[]);
+    to.i16(code as i16).nullable_string(why).bytes(&[message]);
     if v >= 1 {
-        to.i64(outcome.unwrap_or(0));
+        to.i64(lifetime_ms);
     }
     to.tags();
 }

@@ -332,12 +332,12 @@ pub fn sasl_handshake<'a>(from: &mut Reader<'a>) -> Result<&'a str, Malformed> {
     from.string()
 }
 
-/// Reads the token of a `SaslAuthenticate` request.
+/// Reads the SASL message of a `SaslAuthenticate` request.
 ///
 /// # Errors
 /// [`Malformed`].
-pub fn sasl_token<'a>(from: &mut Reader<'a>) -> Result<Option<&'a str>, Malformed> {
-    Ok(token_in(from.bytes()?.unwrap_or_default()))
+pub fn sasl_message<'a>(from: &mut Reader<'a>) -> Result<&'a [u8], Malformed> {
+    Ok(from.bytes()?.unwrap_or_default())
 }
 
 /// Returns the token in a SASL message: `authzid NUL user NUL password` for PLAIN (RFC 4616), or

@@ -4,6 +4,7 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::{CustomResource, KubeSchema};
+use pubsub_core::access::scram::ScramUser;
 use pubsub_core::access::{self, Permission, TokenHash};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -57,6 +58,10 @@ pub struct GrantSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 200))]
     pub user_groups: Vec<String>,
+    /// Users that Kafka clients log in as with SCRAM-SHA-256 or SCRAM-SHA-512.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 16))]
+    pub scram_users: Vec<GrantScramUser>,
     /// Topic names, or prefixes such as invoices.* (in a tenant, they get the tenant's prefix).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 200))]
@@ -79,6 +84,22 @@ pub struct GrantToken {
     /// When the token expires. By default it is valid as long as the grant exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<Time>,
+}
+
+/// A SCRAM user, whose password is in a Secret.
+#[derive(JsonSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct GrantScramUser {
+    /// The user name.
+    #[schemars(length(min = 1, max = 255))]
+    pub name: String,
+    /// The Secret with the password, in the Grant's namespace. The operator must be allowed to get it.
+    #[schemars(length(max = 253), regex(pattern = "^[a-z0-9][-.a-z0-9]*$"))]
+    pub secret_name: String,
+    /// The key of the password in the Secret. By default it is password.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub secret_key: Option<String>,
 }
 
 /// An action that a grant can allow.
@@ -123,11 +144,13 @@ impl From<&GrantSpec> for access::GrantSpec {
             Allowed::Manage => Permission::Manage,
             Allowed::Monitor => Permission::Monitor,
         };
+        let scram_user = |user: &GrantScramUser| ScramUser::named(user.name.as_str());
         let mut grant = Self::default();
         grant.service_accounts.clone_from(&spec.service_accounts);
         grant.tokens = spec.tokens.iter().map(token).collect();
         grant.users.clone_from(&spec.users);
         grant.user_groups.clone_from(&spec.user_groups);
+        grant.scram_users = spec.scram_users.iter().map(scram_user).collect();
         grant.topics.clone_from(&spec.topics);
         grant.groups.clone_from(&spec.groups);
         grant.allow = spec.allow.iter().map(permission).collect();

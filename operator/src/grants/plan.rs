@@ -105,7 +105,8 @@ fn confined(object: &Grant, prefix: &str) -> Planned {
         &grant.topics,
         &grant.groups,
     ];
-    let entries = grant.tokens.len() + lists.iter().map(|list| list.len()).sum::<usize>();
+    let credentials = grant.tokens.len() + grant.scram_users.len();
+    let entries = credentials + lists.iter().map(|list| list.len()).sum::<usize>();
     if entries > TENANT_ENTRIES_MAX {
         return refuse(format!(
             "the lists have {entries} entries; a tenant's Grant can have {TENANT_ENTRIES_MAX}"

@@ -42,6 +42,7 @@ public final class Differential {
         TransactionRequests.register(all);
         GroupAdministration.register(all);
         Versions.register(all);
+        Logins.register(all);
         Requests.register(all);
         Producers.register(all);
         Consumers.register(all);

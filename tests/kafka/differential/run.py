@@ -101,6 +101,7 @@ def record(pattern: str) -> bool:
 
 def compare(pattern: str) -> bool:
     with closing(Pubsub()) as pubsub:
+        pubsub.add_scram_users()
         found, log = observe(pubsub, pattern)
     kafka, listed = recorded(), differences()
     keys = sorted(key for key in {*kafka, *found, *listed} if re.search(pattern, scenario(key)))

@@ -1,5 +1,6 @@
 //! Requests to any broker of a cluster, with or without a token.
 
+use crate::scram::Login;
 use anyhow::{Result, ensure};
 use pubsub_tests::cluster::Cluster;
 use pubsub_tests::cluster::await_condition::{scaled, within};
@@ -31,6 +32,8 @@ pub(crate) fn items(list: &Value) -> &[Value] {
 pub(crate) struct Caller {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) token: Option<String>,
+    /// What Kafka connections log in with instead of the token.
+    pub(crate) scram: Option<Login>,
     http: Http,
 }
 
@@ -39,6 +42,7 @@ impl Caller {
         Self {
             cluster,
             token: None,
+            scram: None,
             http: Http::new(),
         }
     }
@@ -156,6 +160,11 @@ impl Caller {
 
     pub(crate) async fn connect(&self, via: u32) -> Result<Connection> {
         let address = self.cluster.place(via).kafka;
+        if let Some(login) = &self.scram {
+            let mut connection = Connection::open(address).await?;
+            login.run(&mut connection).await?;
+            return Ok(connection);
+        }
         match &self.token {
             Some(token) => Connection::authenticated(address, token).await,
             None => Connection::open(address).await,

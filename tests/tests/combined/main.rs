@@ -11,4 +11,5 @@ mod issuer;
 mod kafka;
 mod matrix;
 mod model;
+mod scram;
 mod tenants;

@@ -13,6 +13,7 @@ mod patterns;
 mod principals;
 mod revocation;
 mod rows;
+mod scram;
 mod tenants;
 mod world;
 

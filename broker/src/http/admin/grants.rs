@@ -16,16 +16,36 @@ use serde_json::{Value, json};
 /// The user agent prefixes of older Rust clients. These clients cannot parse users, user groups or
 /// the `monitor` permission in a grant, so responses to them omit those parts.
 const OLDER_CLIENTS: [&str; 2] = ["pubsub-client/0.1.", "pubsub-client/0.2."];
+/// The user agent prefix of the Rust client that can parse all of a grant but its SCRAM users.
+const CLIENT_WITHOUT_SCRAM: &str = "pubsub-client/0.3.";
 
 /// Lists all grants by name. A grant gives tokens, service accounts or OIDC users permissions on topics and groups.
-#[utoipa::path(get, path = "/admin/grants", tag = "admin", responses((status = 200, description = "Tokens are shown only as hashes", body = std::collections::BTreeMap<String, GrantSpec>)))]
+#[utoipa::path(
+    get, path = "/admin/grants", tag = "admin",
+    params(("verifiers" = Option<bool>, Query, description = "Include the verifiers of SCRAM users, for a backup. \
+        The request is audited")),
+    responses((status = 200, description = "Tokens are shown only as hashes, and SCRAM users by name", body = std::collections::BTreeMap<String, GrantSpec>))
+)]
 pub(crate) async fn list(State(app): State<App>, call: Call) -> ServiceResult<Json<GrantSpecs>> {
-    let mut grants = app.grants(&call.cx).await?;
+    let mut query = call.query();
+    let is_export = query.flag("verifiers");
+    query.finish()?;
+
+    let mut grants = if is_export {
+        app.export_grants(&call.cx).await?
+    } else {
+        app.grants(&call.cx).await?
+    };
+
     let agent = header_text(&call.headers, header::USER_AGENT);
     if OLDER_CLIENTS.iter().any(|client| agent.starts_with(client)) {
         grants
             .values_mut()
             .for_each(|grant| *grant = grant.to_grant().into());
+    } else if agent.starts_with(CLIENT_WITHOUT_SCRAM) {
+        grants
+            .values_mut()
+            .for_each(|grant| grant.scram_users.clear());
     }
     Ok(Json(grants))
 }
@@ -43,8 +63,10 @@ pub(crate) async fn list(State(app): State<App>, call: Call) -> ServiceResult<Js
 )]
 pub(crate) async fn put(Segments(name): Segments<String>, admin: Admin) -> ServiceResult<Response> {
     let grant: GrantSpec = admin.whole.json()?;
+    let cx = &admin.whole.cx;
+    let grant = admin.app.hash_passwords(cx, &name, grant).await?;
     let (applied, _) = admin.change(Change::SetGrant(name, grant.clone())).await?;
-    Ok(answer(applied.at, grant))
+    Ok(answer(applied.at, grant.without_secrets()))
 }
 
 /// Revokes a grant.

@@ -2,7 +2,7 @@
 //!
 //! A service account appears as the principal `ServiceAccount:namespace/name`, and the tokens of a
 //! grant appear as `Grant:name`. OIDC users and their groups appear as `OidcUser:issuer:name` and
-//! `OidcGroup:issuer:name`.
+//! `OidcGroup:issuer:name`, and SCRAM users as `ScramUser:name`.
 //!
 //! The principal type `User` is deliberately not used. MirrorMaker can copy these entries to a
 //! Kafka cluster, where `User` entries could grant permissions by accident.
@@ -156,7 +156,9 @@ fn principals(name: &str, grant: &GrantSpec) -> Vec<Arc<str>> {
     let named = lists
         .into_iter()
         .flat_map(|(kind, names)| names.iter().map(move |name| format!("{kind}:{name}")));
+    let scram_users = grant.scram_users.iter();
     named
+        .chain(scram_users.map(|user| format!("ScramUser:{}", user.name)))
         .chain(grant.tokens.first().map(|_| format!("Grant:{name}")))
         .map(Arc::from)
         .collect()

@@ -131,7 +131,9 @@ fn decode(api: Api, from: &mut Reader<'_>, v: i16) -> Result<String, Malformed> 
         Api::ListTransactions => transactions::admin::ListTransactions::read(from, v).map(text),
         Api::OffsetForLeaderEpoch => requests::epoch_ends(from, v).map(text),
         Api::SaslHandshake => requests::sasl_handshake(from).map(text),
-        Api::SaslAuthenticate => requests::sasl_token(from).map(text),
+        Api::SaslAuthenticate => requests::sasl_message(from)
+            .map(requests::token_in)
+            .map(text),
         // The broker does not read the body of an ApiVersions request, so there is nothing to
         // decode. Return `orders`, because a test expects every decoded request to contain that
         // name.
@@ -283,7 +285,8 @@ fn a_token_is_found_in_both_forms() {
     let token = |message: &'static str| {
         let mut to = Writer::bare();
         to.bytes(&[message.into()]);
-        requests::sasl_token(&mut Reader::new(&to.into_bytes(), false))
+        requests::sasl_message(&mut Reader::new(&to.into_bytes(), false))
+            .map(requests::token_in)
             .unwrap()
             .map(str::to_owned)
     };

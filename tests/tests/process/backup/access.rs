@@ -158,6 +158,28 @@ async fn grants_are_restored_by_administrators_only_and_never_overwritten() {
     );
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_keeps_the_verifiers_of_scram_users_in_an_extended_format() {
+    const EXPORT: &str = "GET /admin/grants?verifiers=true";
+    let (source, target) = tokio::join!(cluster(), cluster());
+    let root = token(Subject::Administrator);
+    let dir = TempDir::new().unwrap();
+    fill(&source, "shop").await;
+    let users = json!([{"name": "shop", "password": "correct horse"}]);
+    let grant = json!({"scram_users": users, "topics": ["shop"], "allow": ["read"]});
+    call(&source, "PUT /admin/grants/shop", grant).await;
+    let before = call(&source, EXPORT, Value::Null).await;
+    assert!(before["shop"]["scram_users"][0]["verifier"].is_object());
+
+    done(&run(&source, 1, &root, ("backup", dir.path()), &[]).await);
+    let manifest = std::fs::read(dir.path().join("manifest.json")).unwrap();
+    let manifest: Value = serde_json::from_slice(&manifest).unwrap();
+    assert_eq!(manifest["version"], 4);
+
+    done(&run(&target, 1, &root, ("restore", dir.path()), &[]).await);
+    assert_eq!(call(&target, EXPORT, Value::Null).await, before);
+}
+
 /// Returns the queue of the group `shop-workers`, as a token is shown it.
 async fn queue(cluster: &Cluster, via: u32, token: &str) -> Value {
     let describe = "GET /groups/shop-workers";
