@@ -43,6 +43,7 @@ public final class Differential {
         GroupAdministration.register(all);
         Versions.register(all);
         Fetching.register(all);
+        Logins.register(all);
         Requests.register(all);
         Producers.register(all);
         Consumers.register(all);
