@@ -94,7 +94,7 @@ pub(crate) struct Member {
 impl Member {
     fn authorized(&self, cx: &Context) -> Result<MemberId, Refused> {
         cx.may_use_group(&self.group)
-            .map_err(|_| Refused::Forbidden)?;
+            .map_err(forbidden_as(Refused::Forbidden))?;
         let id = GroupId::try_from(self.group.as_str())
             .ok()
             .zip(ConsumerId::try_from(self.name.as_str()).ok());
@@ -407,16 +407,15 @@ impl Service {
     }
 }
 
-/// Returns a function that maps the error of an authorization check to `refusal`. A check that
-/// could not be completed yet maps to the retryable `Unavailable` instead. Clients do not retry
-/// after an authorization error.
+/// Returns a function that maps the error of an authorization check to `refusal`.
+///
+/// Clients do not retry after an authorization error. The error therefore maps to the retryable
+/// `Unavailable` if the check could not be completed yet, or if the token ended while the request
+/// waited. In the second case, the client authenticates again before it retries.
 pub(super) fn forbidden_as(refusal: Refused) -> impl FnOnce(ServiceError) -> Refused {
-    |error| {
-        if error.code() == ProblemCode::Unavailable {
-            GroupError::Unavailable.into()
-        } else {
-            refusal
-        }
+    |error| match error.code() {
+        ProblemCode::Unavailable | ProblemCode::Unauthenticated => GroupError::Unavailable.into(),
+        _ => refusal,
     }
 }
 

@@ -88,7 +88,7 @@ impl Service {
         let may_manage = cx
             .audit_if_forbidden(ACTION, group, async { cx.may_manage_group(group) })
             .await;
-        may_manage.map_err(|_| Refused::Forbidden)?;
+        may_manage.map_err(forbidden_as(Refused::Forbidden))?;
         let id = GroupId::try_from(group).map_err(|_| Refused::InvalidGroup)?;
         let place = |(name, partition): &(&str, u32)| -> ServiceResult<_> {
             cx.principal.may_reset(name)?;

@@ -1,7 +1,7 @@
 //! Members that use Kafka's consumer protocol (KIP-848). Every heartbeat resolves the subscription
 //! with the member's current grants.
 
-use super::Refused;
+use super::{Refused, forbidden_as};
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::topics::Topic;
@@ -42,7 +42,8 @@ impl Service {
             };
         }
         if heartbeat.epoch >= 0 {
-            cx.may_use_group(group).map_err(|_| Refused::Forbidden)?;
+            cx.may_use_group(group)
+                .map_err(forbidden_as(Refused::Forbidden))?;
             heartbeat.topics = self.resolve_subscription(cx, &heartbeat.subscription)?;
         }
         self.coordinate(cx, group, |group| {

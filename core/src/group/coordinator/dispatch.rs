@@ -258,8 +258,8 @@ impl Groups {
             self.next.records.push(ended.tombstone);
         }
 
-        let record = self.pending.remember_end(now, group, marker);
-        self.next.records.extend(record);
+        let changes = self.pending.remember_end(now, group, marker);
+        self.next.records.extend(changes);
     }
 
     fn list(&mut self, now: Mono) -> Listed {

@@ -3,7 +3,7 @@
 
 use crate::Mono;
 use crate::group::records::{self, Finished, Pending, Position, Record};
-use crate::group::transactions::{InTransaction, TIMEOUT_MS_MAX, TransactionError};
+use crate::group::transactions::{IDS_MAX, InTransaction, TIMEOUT_MS_MAX, TransactionError};
 use crate::group::{GroupError, Reader};
 use crate::ids::{GroupId, TopicId};
 use crate::record::transaction::{Marker, TransactionNumber};
@@ -13,6 +13,11 @@ use std::collections::BTreeMap;
 /// group rejects late offset commits of that transaction. No request between coordinators can be
 /// delayed for nearly this long.
 const ENDED_KEPT_MS: u64 = TIMEOUT_MS_MAX;
+/// The maximum number of ended transactions that a coordinator remembers. Beyond it, the oldest are
+/// forgotten early. One-time transactional ids would otherwise each leave an entry.
+const ENDED_MAX: usize = IDS_MAX;
+/// How many ended transactions are forgotten together, so that only few markers scan them all.
+const FORGOTTEN_TOGETHER: usize = ENDED_MAX / 100;
 
 #[derive(Debug, Default)]
 pub(super) struct PendingOffsets {
@@ -128,26 +133,45 @@ impl PendingOffsets {
     }
 
     /// Remembers that the transaction of `marker` has ended in `group`, so that
-    /// [`Self::require_open`] can reject its late offset commits. Returns the log record to append.
+    /// [`Self::require_open`] can reject its late offset commits. Returns the log records to
+    /// append.
     ///
-    /// Returns `None` if the marker has no transaction number, or if the producer has already ended
+    /// Does nothing if the marker has no transaction number, or if the producer has already ended
     /// this transaction or a later one.
     pub(super) fn remember_end(
         &mut self,
         now: Mono,
         group: &GroupId,
         marker: Marker,
-    ) -> Option<Record> {
-        let number = marker.number?;
+    ) -> Vec<Record> {
+        let Some(number) = marker.number else {
+            return Vec::new();
+        };
         let key = (group.clone(), marker.producer.id);
         let last_ended = self.ended.get(&key);
         if last_ended.is_some_and(|(ended, _)| !number.is_after(*ended)) {
-            return None;
+            return Vec::new();
         }
 
-        let record = records::of_ended(&key, Some(number));
+        let mut changes = Vec::new();
+        if last_ended.is_none() && self.ended.len() >= ENDED_MAX {
+            changes = self.forget_oldest();
+        }
+        changes.push(records::of_ended(&key, Some(number)));
         self.ended.insert(key, (number, now));
-        Some(record)
+        changes
+    }
+
+    /// Makes room in a full `ended`, and returns the log records that delete the removed entries.
+    fn forget_oldest(&mut self) -> Vec<Record> {
+        let mut times: Vec<Mono> = self.ended.values().map(|(_, at)| *at).collect();
+        let latest = *times.select_nth_unstable(FORGOTTEN_TOGETHER - 1).1;
+
+        self.ended
+            .extract_if(.., |_, (_, at)| *at <= latest)
+            .take(FORGOTTEN_TOGETHER)
+            .map(|(key, _)| records::of_ended(&key, None))
+            .collect()
     }
 
     /// Discards the pending transactional offsets for one reader (a group or a consumer) and
@@ -180,4 +204,41 @@ impl PendingOffsets {
 fn range_of(group: &GroupId) -> std::ops::RangeInclusive<(Position, u64)> {
     let at = |topic, partition| Position(Reader::Group(group.clone()), TopicId(topic), partition);
     (at(uuid::Uuid::nil(), 0), 0)..=(at(uuid::Uuid::max(), u32::MAX), u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::transaction::ProducerEpoch;
+
+    #[test]
+    fn ended_transactions_are_bounded_and_the_oldest_are_forgotten_first() {
+        let group = GroupId::try_from("group").unwrap();
+        let number = TransactionNumber(1);
+        let count = u64::try_from(ENDED_MAX).unwrap() + 1;
+        let mut pending = PendingOffsets::default();
+
+        // The ids descend, so that the order of the keys is not the order of age.
+        let mut logged = 0;
+        for now in 0..count {
+            let id = count - now;
+            let marker = Marker {
+                producer: ProducerEpoch { id, epoch: 0 },
+                commits: true,
+                number: Some(number),
+            };
+            logged += pending.remember_end(now, &group, marker).len();
+        }
+
+        assert_eq!(pending.ended.len(), ENDED_MAX + 1 - FORGOTTEN_TOGETHER);
+        assert_eq!(logged, ENDED_MAX + 1 + FORGOTTEN_TOGETHER);
+        let is_remembered = |producer_id| {
+            let transaction = InTransaction {
+                producer_id,
+                number,
+            };
+            pending.require_open(&group, transaction).is_err()
+        };
+        assert_eq!([1, 2, count].map(is_remembered), [true, true, false]);
+    }
 }

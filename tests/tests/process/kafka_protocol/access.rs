@@ -9,7 +9,7 @@ use pubsub_client::peer_auth::PeerSecret;
 use pubsub_client::ticket;
 use pubsub_core::access::Subject;
 use pubsub_core::kafka::Api;
-use pubsub_core::kafka::codec::Reader;
+use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_tests::cluster::await_condition::{eventually, scaled};
 use pubsub_tests::cluster::shared::Shared;
 use pubsub_tests::cluster::{Cluster, SECRET, Settings};
@@ -35,6 +35,7 @@ static CLUSTER: Shared = Shared::new(|| {
     }
 });
 
+const COORDINATOR_NOT_AVAILABLE: i16 = 15;
 const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 const UNSUPPORTED_SASL_MECHANISM: i16 = 33;
 
@@ -127,6 +128,49 @@ async fn a_fetch_that_outlasts_its_token_gets_a_retriable_error() {
     let response = Request::full(name).waiting().send(&mut kafka).await;
 
     assert_eq!(response.partitions, [(NOT_LEADER, -1, 0)]);
+}
+
+/// Joins the group `name` with a subscription to the topic `name`, and returns the error code.
+async fn join(kafka: &mut Connection, name: &str, member: &str) -> i16 {
+    let mut subscription = Writer::bare();
+    subscription.i16(0).i32(1).string(name).i32(-1);
+    let subscription = [subscription.into_bytes()];
+
+    let response = kafka.call(Api::JoinGroup, 0, |to| {
+        to.string(name).i32(300_000).string(member);
+        to.string("consumer").i32(1).string("range");
+        to.bytes(&subscription)
+    });
+    Reader::new(&response.await.unwrap(), false).i16().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_held_join_that_outlasts_its_token_gets_a_retriable_error() {
+    let cluster = CLUSTER.get().await;
+    let address = cluster.place(1).kafka;
+    let name = "held-join";
+    let path = format!("/admin/topics?name={name}&rf=1&partitions=2&wait=ready");
+    administer(&cluster, "POST", &path, None).await.expect(200);
+
+    // This member never releases its partitions, so the next join is held.
+    let owner = Connection::authenticated(address, &token(Subject::Administrator)).await;
+    let mut owner = owner.unwrap();
+    eventually("the first member joins", WAIT_MAX, async || {
+        let code = join(&mut owner, name, "owner").await;
+        ensure!(code == 0, "{code}");
+        Ok(())
+    })
+    .await;
+
+    let brief = ticket::issue(
+        &PeerSecret::new(SECRET).unwrap(),
+        Subject::Administrator,
+        scaled(Duration::from_secs(3)),
+    );
+    let mut kafka = Connection::authenticated(address, &brief).await.unwrap();
+    let code = join(&mut kafka, name, "held").await;
+
+    assert_eq!(code, COORDINATOR_NOT_AVAILABLE);
 }
 
 /// Opens a connection, and returns it with the error code of its handshake.
