@@ -32,7 +32,7 @@ pub(super) struct Sasl {
     has_logged_in: bool,
     /// Who logged in. This stays `None` for a token that the access mode does not check.
     identity: Option<Identity>,
-    /// Why a re-authentication failed. The client's next frame then closes the connection.
+    /// Why a login failed, if it may not be repeated. The next frame then closes the connection.
     refusal: Option<Denied>,
 }
 
@@ -99,8 +99,8 @@ impl Conversation {
     }
 
     /// Serves a frame that must not be read as a request, and returns `None` for any other. Such a
-    /// frame is a SASL message after `SaslHandshake` version 0, or follows a failed
-    /// re-authentication.
+    /// frame is a SASL message after `SaslHandshake` version 0, or follows a failed login that may
+    /// not be repeated.
     ///
     /// # Errors
     /// Returns [`Ended::LoginFailed`] if the login fails. That error closes the connection, which
@@ -183,13 +183,14 @@ impl Conversation {
         })
     }
 
-    /// Records a failed login. A first login may be repeated until the deadline, but a failed
-    /// re-authentication ends the connection, as in Kafka.
+    /// Records a failed login. A first login with a token may be repeated until the deadline. As in
+    /// Kafka, a failed re-authentication ends the connection. So does a failed SCRAM login, because
+    /// passwords can be guessed.
     fn refuse_login(&mut self, denied: Denied) {
         let error = ServiceError::from(denied.clone());
         self.cx.audit("login", "cluster", Some(&error));
         self.login_deadline.get_or_insert_with(login_deadline);
-        if self.sasl.has_logged_in {
+        if self.sasl.has_logged_in || matches!(self.sasl.mechanism, Mechanism::Scram(_)) {
             self.sasl.refusal = Some(denied);
         }
     }

@@ -41,8 +41,11 @@ pub(super) fn write(
             ])?;
     }
     for offset in &write.resolved {
-        sql.prepare_cached("DELETE FROM transaction_batch WHERE part = ?1 AND base_offset = ?2")?
-            .execute([part, integer(*offset)])?;
+        // A boundary may have replaced the row, and must stay.
+        sql.prepare_cached(
+            "DELETE FROM transaction_batch WHERE part = ?1 AND base_offset = ?2 AND end_offset > ?2",
+        )?
+        .execute([part, integer(*offset)])?;
     }
     if write.log_start > log_start {
         sql.prepare_cached(

@@ -26,8 +26,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_FACTOR: u32 = 20;
 /// Number of bytes of a log that one step processes. Publishers' writes run between steps.
 const STEP_BYTES: usize = 1 << 20;
-/// A log with this many aborted batches requests the feature level that lets it forget them. Fewer
-/// take too little space to justify the end of rollbacks.
+/// A log forgets its aborted batches only once it has had this many. Fewer take too little space to
+/// justify that a repair may have to wait for another replica's compaction.
 const ABORTED_BATCHES_MANY: u64 = 1_000;
 
 /// Compacts logs until cancelled.
@@ -121,12 +121,11 @@ fn compacted(broker: &Broker) -> BTreeMap<TopicPartition, Timing> {
 
 /// Returns whether a replica may forget the aborted transactions that compaction has removed.
 fn forgets_aborts(broker: &Broker, view: &ReplicaView) -> bool {
-    let feature = Feature::ForgottenAborts;
-    if view.aborted_batches() >= ABORTED_BATCHES_MANY {
-        broker.reaches(feature)
-    } else {
-        broker.image().is_some_and(|image| image.has(feature))
-    }
+    // Do not request the feature level. An upgrade alone would then end rollbacks.
+    view.aborted_batches() >= ABORTED_BATCHES_MANY
+        && broker
+            .image()
+            .is_some_and(|image| image.has(Feature::ForgottenAborts))
 }
 
 /// Returns whether all replicas of a partition are in its ISR.
@@ -147,7 +146,7 @@ struct Now {
     /// Whether all replicas are in sync. Tombstones are removed only then, because a replica that
     /// never receives a tombstone would keep the key's old record.
     is_in_sync: bool,
-    /// Whether the cluster has reached [`Feature::ForgottenAborts`].
+    /// Whether the replica forgets the aborted transactions that compaction has removed.
     forgets_aborts: bool,
     timing: Timing,
 }

@@ -43,6 +43,11 @@ fn candidates(topic: &Topic, namespace: &str, tenancy: &Tenancy) -> Candidates {
 /// Returns the reason why the tenant of `namespace` cannot create a topic called `name`, or `None`
 /// if it can.
 fn fault(name: &str, namespace: &str, tenancy: &Tenancy) -> Option<String> {
+    if TopicName::try_from(name).is_ok_and(|name| name.is_internal()) {
+        return Some(format!(
+            "{name} is reserved for an internal topic; use another topicName"
+        ));
+    }
     if tenancy.prefix(namespace).is_empty() {
         return None;
     }

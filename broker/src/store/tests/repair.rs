@@ -129,6 +129,13 @@ async fn a_repair_does_not_bring_back_aborted_records_that_were_forgotten() {
     };
     assert!(store.compact(A, 3, vec![], Some(clean)).await.unwrap());
     store.forget_transactions(A, 2).await.unwrap();
+    // A replica can resolve a marker after its row was forgotten.
+    let resolving = ReplicaWrite {
+        resolved: vec![1],
+        high_watermark: 3,
+        ..bare(A, 0, 3)
+    };
+    write(store, vec![resolving]).await.unwrap();
     change_segment(&dir, "DELETE FROM batch WHERE base_offset = 0");
 
     assert!(!store.repair_from(A, 0, &original).await);

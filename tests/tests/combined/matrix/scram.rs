@@ -127,6 +127,20 @@ async fn a_login_does_not_reveal_whether_a_scram_user_exists() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_connection_can_try_only_one_password() -> Result<()> {
+    let world = World::get().await;
+    let user = world.unique("user");
+    grant(&world, &user, PASSWORD, "unrelated").await?;
+
+    let mut kafka = open(&world, 1).await?;
+    for password in ["wrong", PASSWORD] {
+        let login = Login::new(SHA_256, &user, password);
+        assert!(login.run(&mut kafka).await.is_err(), "{password}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_verifier_is_returned_only_for_a_backup_and_never_logged() -> Result<()> {
     let world = World::get().await;
     let user = world.unique("user");

@@ -127,6 +127,8 @@ async fn aborted_transactions_leave_no_rows_on_a_compacted_topic() {
         ..settings()
     };
     let cluster = Arc::new(Cluster::ready(single).await);
+    // This setting raises the feature level, which aborts alone must not do.
+    Log::create(&cluster, "rf=1&retention_groups=readers").await;
     let log = Log::create(&cluster, "rf=1").await;
     let mut producer = log.producer().await;
     log.write_key(&mut producer, "a", 0).await;
@@ -144,7 +146,7 @@ async fn aborted_transactions_leave_no_rows_on_a_compacted_topic() {
     let file = cluster.place(1).data.join("pubsub.sqlite");
     let mut next = 1_004;
     eventually("the rows are deleted", WAIT_MAX, async || {
-        // Keep compaction going, because its first rounds may precede the new feature level.
+        // Keep compaction going, because it skips the newest batch.
         log.write_key(&mut producer, "b", next).await;
         log.finish(&mut producer, true, next + 1).await;
         next += 2;
