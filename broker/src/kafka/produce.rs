@@ -323,6 +323,11 @@ impl Kafka {
         )
         .map_err(|why| refused(Code::MessageTooLarge, why))?;
 
+        if sizes.record_bytes_max > config.record_bytes_max() {
+            sent.check_kafka_conversion(config.batch_bytes_max())
+                .map_err(|why| refused(Code::MessageTooLarge, why))?;
+        }
+
         // Brokers below that level cannot read a record above the default limit either.
         if (sizes.is_large || sizes.record_bytes_max > RECORD_BYTES_MAX)
             && !self

@@ -39,7 +39,7 @@ impl<'a> Headers<'a> {
         })
     }
 
-    pub(super) fn write(&self, out: &mut Vec<u8>) {
+    pub(in crate::record) fn write(&self, out: &mut Vec<u8>) {
         put_varint(out, self.count.into());
         out.extend_from_slice(&self.bytes);
     }

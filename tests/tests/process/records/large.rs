@@ -3,6 +3,7 @@
 use super::{CLUSTER, WAIT_MAX, json_records, kafka_records, produce, pubsub, to_leader};
 use anyhow::ensure;
 use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
 use pubsub_client::Client;
 use pubsub_client::producer::PublishError;
 use pubsub_client::record::NewRecord;
@@ -14,7 +15,7 @@ use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::topic::{Topic, unique};
 use pubsub_tests::cluster::{Cluster, Settings};
 use pubsub_tests::http::{Content, Http};
-use pubsub_tests::kafka::batch::{Record, encode};
+use pubsub_tests::kafka::batch::{Record, encode, encode_with};
 use pubsub_tests::sse::EventStream;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -61,6 +62,35 @@ fn compressed(value: &[u8]) -> Content {
         .compressed(Compression::Zstd)
         .unwrap();
     Content::of(BATCH_MEDIA_TYPE, batch.bytes().to_vec())
+}
+
+/// Returns a Kafka batch of one record, in which Snappy shortens the runs of equal bytes.
+fn snappy(value: &[u8]) -> Bytes {
+    const SNAPPY: u8 = 2;
+    let plain = encode_with(SNAPPY, &[Record::of(value)], None);
+    let (head, records) = plain.split_at(61);
+    let mut batch = head.to_vec();
+
+    let mut length = records.len();
+    while length > 0x7f {
+        batch.push(u8::try_from(length & 0x7f).unwrap() | 0x80);
+        length >>= 7;
+    }
+    batch.push(u8::try_from(length).unwrap());
+
+    // A run is a literal of one byte, followed by copies at a distance of one.
+    for run in records.chunk_by(|a, b| a == b) {
+        batch.extend([0, run[0]]);
+        for copy in run[1..].chunks(64) {
+            batch.extend([(u8::try_from(copy.len() - 1).unwrap() << 2) | 2, 1, 0]);
+        }
+    }
+
+    let length = u32::try_from(batch.len() - 12).unwrap();
+    batch[8..12].copy_from_slice(&length.to_be_bytes());
+    let checksum = crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, &batch[21..]);
+    batch[17..21].copy_from_slice(&u32::try_from(checksum).unwrap().to_be_bytes());
+    batch.into()
 }
 
 async fn publish(topic: &Topic, via: u32, content: Content) {
@@ -202,6 +232,51 @@ async fn other_topics_store_no_large_batch() {
         "{refused:?}"
     );
     assert_eq!(topic.publish(1, "first").await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_record_that_fits_only_compressed_must_fit_an_ordinary_batch_when_converted() {
+    let cluster = Arc::new(Cluster::ready(one_broker()).await);
+    let topic = Topic::create(&cluster, 1, "squeezed", "rf=1").await;
+    let mut kafka = to_leader(&cluster, &topic).await;
+
+    // The first value grows to 12 MB. The second leaves no space for dead-letter headers.
+    for value in [vec![0; 2_000_000], vec![b'x'; BATCH_BYTES_MAX - 200]] {
+        let produced = kafka.produce(&topic.name, 0, &snappy(&value)).await;
+        assert_eq!(produced.unwrap().0, MESSAGE_TOO_LARGE);
+    }
+    let largest = vec![b'x'; BATCH_BYTES_MAX - (65 << 10)];
+    let produced = kafka.produce(&topic.name, 0, &snappy(&largest)).await;
+    assert_eq!(produced.unwrap(), (0, 0));
+
+    let http = Http::new();
+    let url = |path: &str| format!("{}/{path}", cluster.url(1));
+    let take = json!({"topic": topic.name, "group_id": "g", "timeout_ms": 30_000});
+    let taken = http.post_json(&url("take"), &take).await.unwrap();
+    let taken = taken.expect(200);
+    let receipt = &taken["records"][0]["receipt"];
+    let ack = json!({"topic": topic.name, "group_id": "g", "dead": [receipt]});
+    http.post_json(&url("ack"), &ack).await.unwrap().expect(200);
+    let dead = Topic::named(&cluster, &format!("{}.dead", topic.name));
+    let letter = json_records(&dead, 1, 1).await.remove(0);
+    assert_eq!(letter["headers"]["dead-letter-offset"], "0");
+
+    let dir = TempDir::new().unwrap();
+    let path = dir.path().join("backup");
+    pubsub(&cluster, &["backup", path.to_str().unwrap()]).await;
+    let other = Arc::new(Cluster::ready(one_broker()).await);
+    pubsub(&other, &["restore", path.to_str().unwrap()]).await;
+
+    for name in [&topic.name, &dead.name] {
+        let restored = Topic::named(&other, name);
+        assert_holds(&restored, 1, &[&largest]).await;
+
+        let accept = Content::default().with("accept", BATCH_MEDIA_TYPE);
+        let records = restored.url(1, "records?from=0");
+        let page = http.send("GET", &records, accept).await.unwrap();
+        assert_eq!(page.status, 200);
+        assert!(!Batch::decode(page.body).unwrap().is_large());
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
