@@ -399,34 +399,10 @@ impl Store {
             high_watermark,
             changes,
             clean,
-            settled_end: None,
             done,
         }))
         .await?;
         applied.await.map_err(|_| StoreError::Closed)
-    }
-
-    /// Stops tracking the transactions below `end`. Call it after a compaction round has removed
-    /// their records and markers, and before that round's progress is saved.
-    ///
-    /// # Errors
-    /// Fails if the store is closed.
-    pub(crate) async fn forget_transactions(
-        &self,
-        partition: TopicPartition,
-        end: Offset,
-    ) -> Result<(), StoreError> {
-        let (done, applied) = oneshot::channel();
-        self.request(Request::Replace(Replace {
-            partition,
-            high_watermark: end,
-            changes: Vec::new(),
-            clean: None,
-            settled_end: Some(end),
-            done,
-        }))
-        .await?;
-        applied.await.map(drop).map_err(|_| StoreError::Closed)
     }
 
     async fn request(&self, request: Request) -> Result<(), StoreError> {

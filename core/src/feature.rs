@@ -67,9 +67,6 @@ pub enum Feature {
     Transactions,
     /// A topic's name can start with `__`. Older brokers treat every such topic as internal.
     UnderscoreTopics,
-    /// A replica forgets the aborted transactions that compaction has removed. An older broker
-    /// could then copy their records back in a repair, and treat them as committed.
-    ForgottenAborts,
     /// Brokers accept the one-way messages that are defined in [`crate::peer::notice`].
     Notices,
     /// Brokers respond to [`crate::peer::Request::GroupReports`].
@@ -130,7 +127,6 @@ impl Feature {
             | Self::Transactions => 8,
             Self::Discard
             | Self::EndUserTokens
-            | Self::ForgottenAborts
             | Self::FollowerFetching
             | Self::ScramUsers
             | Self::Notices

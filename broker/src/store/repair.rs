@@ -11,7 +11,6 @@ use super::row::Row;
 use super::{Form, Store, StoreError};
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::record::Batch;
-use pubsub_core::record::transaction::Part;
 use pubsub_core::repair::fitted;
 use pubsub_core::rules::Rules;
 use std::collections::VecDeque;
@@ -53,8 +52,6 @@ struct Piece {
     /// The end offset of the last compacted batch that was copied from the other replica, if any. A
     /// compacted batch is one from which compaction has removed records.
     compacted_end: Option<Offset>,
-    /// The base offset of the first batch that holds records of a transaction.
-    first_transactional: Option<Offset>,
 }
 
 impl Store {
@@ -194,7 +191,6 @@ impl Store {
             rows: Vec::new(),
             copied: 0,
             compacted_end: None,
-            first_transactional: None,
         };
         let mut local = VecDeque::new();
         let mut copies = VecDeque::<Batch>::new();
@@ -236,9 +232,6 @@ impl Store {
             piece.copied += u64::from(is_copy);
             if is_copy && batch.is_sparse() {
                 piece.compacted_end = Some(batch.end_offset());
-            }
-            if matches!(batch.transaction(), Some((_, Part::Records))) {
-                piece.first_transactional = piece.first_transactional.or(Some(batch.base_offset()));
             }
             piece
                 .rows
@@ -298,7 +291,6 @@ impl Store {
             offsets,
             rows,
             compacted_end,
-            first_transactional,
             ..
         } = piece;
         let restore = Restore {
@@ -308,7 +300,6 @@ impl Store {
             rows,
             high_watermark: compacted_end.unwrap_or(0),
             resets_compaction,
-            first_transactional,
         };
         let (done, installed) = oneshot::channel();
         self.request(Request::Restore(restore, done)).await?;

@@ -1,15 +1,12 @@
 //! The stored state of producers' transactions. The table `transaction_batch` has one row for each
 //! transactional batch or marker that the replica still needs to track.
-//!
-//! A log's first row can instead be a boundary, which covers no offsets. It shows that rows at and
-//! below its offset were deleted after compaction. See [`forget_below`].
 
 use super::numbers::{integer, unsigned};
 use super::schema::OFFSET_END;
 use pubsub_core::ids::Offset;
 use pubsub_core::partition::{ReplicaWrite, TransactionBatch};
 use pubsub_core::record::transaction::{Part, ProducerEpoch};
-use rusqlite::{Connection, OptionalExtension, params};
+use rusqlite::{Connection, params};
 
 /// Maps a value of the column `kind`, used as the index, to the kind of transactional batch.
 const PARTS: [Part; 3] = [Part::Records, Part::Commit, Part::Abort];
@@ -41,11 +38,8 @@ pub(super) fn write(
             ])?;
     }
     for offset in &write.resolved {
-        // A boundary may have replaced the row, and must stay.
-        sql.prepare_cached(
-            "DELETE FROM transaction_batch WHERE part = ?1 AND base_offset = ?2 AND end_offset > ?2",
-        )?
-        .execute([part, integer(*offset)])?;
+        sql.prepare_cached("DELETE FROM transaction_batch WHERE part = ?1 AND base_offset = ?2")?
+            .execute([part, integer(*offset)])?;
     }
     if write.log_start > log_start {
         sql.prepare_cached(
@@ -56,45 +50,11 @@ pub(super) fn write(
     Ok(())
 }
 
-/// Deletes the rows below `end`. Compaction must have left no transactional records there.
-///
-/// Another replica may still have the aborted records, and nothing would hide them if a repair
-/// copied them back. So the last deleted row leaves a boundary for [`is_forgotten`].
-pub(super) fn forget_below(sql: &Connection, part: i64, end: Offset) -> rusqlite::Result<()> {
-    let last: Option<i64> = sql
-        .prepare_cached(
-            "SELECT max(max(base_offset, end_offset - 1)) FROM transaction_batch \
-            WHERE part = ?1 AND base_offset < ?2",
-        )?
-        .query_row([part, integer(end)], |row| row.get(0))?;
-    let Some(last) = last else {
-        return Ok(());
-    };
-
-    sql.prepare_cached("DELETE FROM transaction_batch WHERE part = ?1 AND base_offset <= ?2")?
-        .execute([part, last])?;
-    sql.prepare_cached("INSERT INTO transaction_batch VALUES (?1, ?2, ?2, -1, 0, 2)")?
-        .execute([part, last])?;
-    Ok(())
-}
-
-/// Returns whether the replica may have forgotten that a batch at `offset` was aborted.
-pub(super) fn is_forgotten(sql: &Connection, part: i64, offset: Offset) -> rusqlite::Result<bool> {
-    let first = sql
-        .prepare_cached(
-            "SELECT base_offset, end_offset FROM transaction_batch WHERE part = ?1 ORDER BY base_offset LIMIT 1",
-        )?
-        .query_row([part], |row| Ok((unsigned(row, 0)?, unsigned(row, 1)?)))
-        .optional()?;
-    Ok(first.is_some_and(|(base, end)| base == end && offset <= base))
-}
-
 /// Returns the transactional batches and markers that are stored in the table `transaction_batch`
 /// for the replica with the id `part`, in offset order.
 pub(super) fn stored(sql: &Connection, part: i64) -> rusqlite::Result<Vec<TransactionBatch>> {
     let mut statement = sql.prepare_cached(
-        "SELECT base_offset, end_offset, pid, pepoch, kind FROM transaction_batch \
-        WHERE part = ?1 AND end_offset > base_offset ORDER BY base_offset",
+        "SELECT base_offset, end_offset, pid, pepoch, kind FROM transaction_batch WHERE part = ?1 ORDER BY base_offset",
     )?;
     let rows = statement.query_map([part], |row| {
         let kind: u8 = row.get(4)?;

@@ -26,9 +26,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_FACTOR: u32 = 20;
 /// Number of bytes of a log that one step processes. Publishers' writes run between steps.
 const STEP_BYTES: usize = 1 << 20;
-/// A log forgets its aborted batches only once it has had this many. Fewer take too little space to
-/// justify that a repair may have to wait for another replica's compaction.
-const ABORTED_BATCHES_MANY: u64 = 1_000;
 
 /// Compacts logs until cancelled.
 ///
@@ -55,7 +52,6 @@ pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Re
                     is_in_sync: broker
                         .image()
                         .is_some_and(|image| is_in_sync(&image, partition)),
-                    forgets_aborts: forgets_aborts(&broker, &view),
                     timing,
                 };
                 let is_due = |(_, next): &(Timing, Next)| next.is_now(view.visible_end(), now);
@@ -119,15 +115,6 @@ fn compacted(broker: &Broker) -> BTreeMap<TopicPartition, Timing> {
     partitions.collect()
 }
 
-/// Returns whether a replica may forget the aborted transactions that compaction has removed.
-fn forgets_aborts(broker: &Broker, view: &ReplicaView) -> bool {
-    // Do not request the feature level. An upgrade alone would then end rollbacks.
-    view.aborted_batches() >= ABORTED_BATCHES_MANY
-        && broker
-            .image()
-            .is_some_and(|image| image.has(Feature::ForgottenAborts))
-}
-
 /// Returns whether all replicas of a partition are in its ISR.
 fn is_in_sync(image: &Image, partition: TopicPartition) -> bool {
     image.partition(partition).is_some_and(|entry| {
@@ -146,8 +133,6 @@ struct Now {
     /// Whether all replicas are in sync. Tombstones are removed only then, because a replica that
     /// never receives a tombstone would keep the key's old record.
     is_in_sync: bool,
-    /// Whether the replica forgets the aborted transactions that compaction has removed.
-    forgets_aborts: bool,
     timing: Timing,
 }
 
@@ -351,10 +336,6 @@ async fn round(
             .key_index()
             .forget_tombstones(partition, settled.end.min(clean_end))
             .await;
-        if now.forgets_aborts {
-            let end = settled.end.min(clean_end).min(at);
-            store.forget_transactions(partition, end).await?;
-        }
     }
     let settling = match clean.settling.filter(|_| settled.is_none()) {
         None if way.deletions > 0 => now.ms.map(|since_ms| Settling {
@@ -485,7 +466,6 @@ mod tests {
         Now {
             ms,
             is_in_sync: true,
-            forgets_aborts: true,
             timing: Timing::default(),
         }
     }

@@ -64,8 +64,6 @@ struct Known {
     /// markers and aborted records. Readers of committed records skip these offsets.
     hidden: Range<Offset>,
     aborted: Aborted,
-    /// How many batches were added to `aborted` since the replica was loaded.
-    aborted_batches: u64,
     /// The open transactions, by producer id.
     open: Arc<BTreeMap<u64, OpenTransaction>>,
 }
@@ -107,12 +105,6 @@ impl ReplicaView {
         let known = self.transactions.0.as_ref();
         let run_end = known.and_then(|known| known.aborted.end_of(offset));
         run_end.unwrap_or(offset)
-    }
-
-    /// Returns how many aborted batches and abort markers the replica has loaded or appended.
-    pub fn aborted_batches(&self) -> u64 {
-        let known = self.transactions.0.as_ref();
-        known.map_or(0, |known| known.aborted_batches)
     }
 
     /// Returns whether readers of committed records must skip the batch. The batch must be below
@@ -294,10 +286,7 @@ impl State {
         self.known.hidden.end = end;
         match outcome {
             Part::Commit => self.hidden_commits.push(start),
-            _ => {
-                self.known.aborted.push(start..end);
-                self.known.aborted_batches += 1;
-            }
+            _ => self.known.aborted.push(start..end),
         }
     }
 }

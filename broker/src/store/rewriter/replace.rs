@@ -9,7 +9,6 @@ use crate::store::head::detached;
 use crate::store::row::{Changes, Header, Row, changed};
 use crate::store::segment::Columns;
 use crate::store::transaction::{Draft, Transaction};
-use crate::store::transactions;
 use pubsub_core::ids::{Offset, TopicPartition};
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -24,9 +23,6 @@ pub(in crate::store) struct Replace {
     pub(in crate::store) high_watermark: Offset,
     pub(in crate::store) changes: Vec<(Header, Option<Row>)>,
     pub(in crate::store) clean: Option<Clean>,
-    /// The offset below which compaction has removed all aborted records and markers, if the rows
-    /// that track them are to be deleted.
-    pub(in crate::store) settled_end: Option<Offset>,
     pub(in crate::store) done: oneshot::Sender<bool>,
 }
 
@@ -62,14 +58,6 @@ impl Rewriter {
                     return Ok(false);
                 }
                 replace_in_head(transaction, draft, in_head)?;
-                // A repair that ran during the compaction may have brought aborted records back.
-                // It has then reset the progress, including `settling`.
-                if let Some(end) = replace.settled_end {
-                    let (stored, _) = compaction::clean(transaction.sql, part)?;
-                    if stored.settling.is_some() {
-                        transactions::forget_below(transaction.sql, part, end)?;
-                    }
-                }
                 if let Some(clean) = &replace.clean {
                     compaction::save(transaction.sql, part, clean)?;
                 }

@@ -7,7 +7,6 @@ use crate::store::catalog::{self, Extent};
 use crate::store::compaction::{self, Clean};
 use crate::store::error::StoreError;
 use crate::store::row::Row;
-use crate::store::transactions;
 use pubsub_core::ids::{Offset, TopicPartition};
 use std::ops::Range;
 
@@ -26,8 +25,6 @@ pub(in crate::store) struct Restore {
     /// Whether to reset the log's compaction progress. This is needed if `rows` may contain records
     /// that compaction had already removed from this replica.
     pub(in crate::store) resets_compaction: bool,
-    /// The base offset of the first batch in `rows` that holds records of a transaction.
-    pub(in crate::store) first_transactional: Option<Offset>,
 }
 
 impl Rewriter {
@@ -42,19 +39,10 @@ impl Rewriter {
             rows,
             high_watermark,
             resets_compaction,
-            first_transactional,
         } = restore;
         let Some(part) = self.shared.part(partition) else {
             return Ok(false);
         };
-        // These records may be aborted ones that this replica would no longer hide. The repair
-        // succeeds once the other replica has compacted them too.
-        if let Some(offset) = first_transactional
-            && transactions::is_forgotten(&self.sql, extent.part, offset)?
-        {
-            return Ok(false);
-        }
-
         // Stop appends to the corrupt segment, so that the repaired batches are written to a
         // different file.
         self.close(extent.segment);

@@ -4,15 +4,14 @@
 use super::kafka::{ALL, COMMITTED, fetch, list};
 use super::{CLUSTER, Log, MIXED, WAIT_MAX, offsets, record, settings};
 use anyhow::ensure;
+use pubsub_tests::cluster::Cluster;
 use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::process::binary;
 use pubsub_tests::cluster::shared::alone;
 use pubsub_tests::cluster::topic::{Topic, unique};
-use pubsub_tests::cluster::{Cluster, Settings};
 use pubsub_tests::http::{Content, Http};
 use pubsub_tests::kafka::batch::Record;
 use pubsub_tests::kafka::transactions::Transactor;
-use rusqlite::{Connection, OpenFlags};
 use serde_json::{Value, json};
 use std::process::Command;
 use std::sync::Arc;
@@ -117,58 +116,6 @@ async fn only_committed_records_replace_others_also_on_a_replica_that_copies_the
     log.await_records(&[2, 4, 8]).await;
     log.await_end(9).await;
     pubsub(&cluster, &["check", &log.topic.name]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn aborted_transactions_leave_no_rows_on_a_compacted_topic() {
-    let single = Settings {
-        brokers: 1,
-        voters: vec![1],
-        ..settings()
-    };
-    let cluster = Arc::new(Cluster::ready(single).await);
-    // This setting raises the feature level, which aborts alone must not do.
-    Log::create(&cluster, "rf=1&retention_groups=readers").await;
-    let log = Log::create(&cluster, "rf=1").await;
-    let mut producer = log.producer().await;
-    log.write_key(&mut producer, "a", 0).await;
-    log.finish(&mut producer, true, 1).await;
-    for offset in 2..1_002 {
-        log.write_key(&mut producer, "a", offset).await;
-    }
-    log.finish(&mut producer, false, 1_002).await;
-    assert_eq!(log.topic.publish(1, 1_003).await, 1_003);
-
-    let changes = json!({"compact": true, "kafka_settings": {"delete.retention.ms": "1"}});
-    let changes = Content::json(changes.to_string());
-    let altered = Http::new().send("PATCH", &log.admin_url(), changes).await;
-    altered.unwrap().expect(200);
-    let file = cluster.place(1).data.join("pubsub.sqlite");
-    let mut next = 1_004;
-    eventually("the rows are deleted", WAIT_MAX, async || {
-        // Keep compaction going, because it skips the newest batch.
-        log.write_key(&mut producer, "b", next).await;
-        log.finish(&mut producer, true, next + 1).await;
-        next += 2;
-
-        let sql = Connection::open_with_flags(&file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
-        let count = "SELECT count(*) FROM transaction_batch";
-        let rows: i64 = sql.query_row(count, [], |row| row.get(0))?;
-        ensure!(rows < 10, "{rows} rows are left");
-        Ok(())
-    })
-    .await;
-
-    cluster.kill9(1);
-    cluster.start_broker(1);
-    cluster.wait_ready().await;
-    eventually("the aborted records stay hidden", WAIT_MAX, async || {
-        let page = Http::new().get(&log.topic.url(1, "records?from=0")).await?;
-        ensure!(page.status == 200, "{page}");
-        ensure!(offsets(&page.json()).starts_with(&[0, 1_003]), "{page}");
-        Ok(())
-    })
-    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
