@@ -10,6 +10,7 @@ use pubsub_client::peer_auth::PeerSecret;
 use pubsub_core::access::accounts::AccountPolicy;
 use pubsub_core::access::administrators_fault;
 use pubsub_core::control::rebalance::BalanceMode;
+use pubsub_core::group::transactions::Durations;
 use pubsub_core::ids::BrokerId;
 use pubsub_core::limits::STREAMS_DEFAULT;
 use std::collections::BTreeMap;
@@ -67,9 +68,15 @@ pub struct Args {
     /// --kafka-outside-port, for use with kubectl port-forward].
     #[arg(long, env = "PUBSUB_KAFKA_OUTSIDE_ADVERTISED")]
     kafka_outside_advertised: Option<String>,
+    /// Direct a Kafka consumer to an in-sync replica in the zone that its client.rack names.
+    #[arg(long, env = "PUBSUB_KAFKA_FETCH_FROM_ZONE")]
+    kafka_fetch_from_zone: bool,
     /// Create a missing topic when a Kafka client that may manage it asks for its metadata.
     #[arg(long, env = "PUBSUB_KAFKA_AUTO_CREATE_TOPICS")]
     kafka_auto_create_topics: bool,
+    /// Number of partitions of a topic that a Kafka client creates without specifying one (Kafka's num.partitions).
+    #[arg(long, env = "PUBSUB_KAFKA_NUM_PARTITIONS", default_value = "1", value_parser = clap::value_parser!(u32).range(1..=i64::from(pubsub_core::limits::PARTITIONS_MAX)))]
+    kafka_num_partitions: u32,
     /// Advertised URL of the client listener [default: http://HOST:PORT].
     #[arg(long, env = "BROKER_API_BASE")]
     api_base: Option<String>,
@@ -127,6 +134,14 @@ pub struct Args {
     /// kept. Use the same value on every broker [default: groups never expire].
     #[arg(long, env = "PUBSUB_GROUP_EXPIRY", value_name = "DURATION", value_parser = duration_ms)]
     group_expiry: Option<u64>,
+    /// The longest `transaction.timeout.ms` that a Kafka producer may set, like Kafka's `transaction.max.timeout.ms`.
+    /// Use the same value on every broker.
+    #[arg(long, env = "PUBSUB_TRANSACTION_MAX_TIMEOUT", value_name = "DURATION", value_parser = duration_ms, default_value = "15m")]
+    transaction_max_timeout: u64,
+    /// Forget a transactional id after this long without a transaction, like Kafka's `transactional.id.expiration.ms`.
+    /// Use the same value on every broker.
+    #[arg(long, env = "PUBSUB_TRANSACTIONAL_ID_EXPIRY", value_name = "DURATION", value_parser = duration_ms, default_value = "7d")]
+    transactional_id_expiry: u64,
     /// Export per-partition metrics for at most this many of the broker's replicas. Those of under-replicated partitions come first
     /// [default: all].
     #[arg(long, env = "PUBSUB_METRICS_MAX_PARTITIONS", value_name = "COUNT")]
@@ -232,8 +247,12 @@ pub struct Config {
     pub kafka_outside_addr: Option<(IpAddr, u16)>,
     /// The advertised address of `kafka_outside_addr`. With `None`, it is that port on `localhost`.
     pub kafka_outside_advertised: Option<String>,
+    /// Whether leaders direct Kafka consumers to a follower in their zone.
+    pub kafka_fetch_from_zone: bool,
     /// Whether a Kafka client's metadata request creates a missing topic.
     pub kafka_auto_create_topics: bool,
+    /// The default number of partitions of a topic that a Kafka client creates.
+    pub kafka_num_partitions: u32,
     /// The URL of the client listener. With `None`, it is derived from the bound address.
     pub api_base: Option<String>,
     /// The URL of the peer listener. With `None`, it is derived from the bound address.
@@ -266,6 +285,8 @@ pub struct Config {
     /// How long a group may be unused before it is deleted, in milliseconds. With `None`, groups
     /// never expire.
     pub group_expiry_ms: Option<u64>,
+    /// The longest transaction timeout, and when unused transactional ids expire.
+    pub transactions: Durations,
     /// The maximum number of partition replicas for which this broker exports per-partition
     /// metrics.
     pub metrics_partitions_max: usize,
@@ -403,8 +424,10 @@ impl Args {
             ),
             probe_addr: self.probe_port.map(|port| (self.http_host, port)),
             kafka_addr: self.kafka_port.map(|port| (self.http_host, port)),
+            kafka_fetch_from_zone: self.kafka_fetch_from_zone,
             kafka_if_free: self.kafka_if_free,
             kafka_auto_create_topics: self.kafka_auto_create_topics,
+            kafka_num_partitions: self.kafka_num_partitions,
             kafka_advertised: self.kafka_advertised.filter(|address| !address.is_empty()),
             kafka_outside_addr: self.kafka_outside_port.map(|port| (self.http_host, port)),
             kafka_outside_advertised: self
@@ -430,6 +453,10 @@ impl Args {
             vacuum: self.vacuum,
             scrub_period: std::time::Duration::from_millis(self.scrub_period),
             group_expiry_ms: self.group_expiry,
+            transactions: Durations {
+                timeout_ms_max: self.transaction_max_timeout,
+                id_expiry_ms: self.transactional_id_expiry,
+            },
             metrics_partitions_max: self.metrics_max_partitions.unwrap_or(usize::MAX),
             secret,
             tls_dir: self

@@ -13,6 +13,7 @@ pub(crate) mod outside;
 mod produce;
 mod sasl;
 mod throttle;
+mod topic_keys;
 mod topics;
 mod transactions;
 
@@ -73,6 +74,10 @@ pub(crate) struct Kafka {
     outside: Option<Node>,
     /// Whether `Metadata` requests create the topics that they name.
     auto_creates_topics: bool,
+    /// The number of partitions of a new topic whose creator specifies none.
+    default_partitions: u32,
+    /// Whether leaders direct consumers to a follower in their zone.
+    fetches_from_zone: bool,
 }
 
 impl Kafka {
@@ -82,6 +87,23 @@ impl Kafka {
             started: Instant::now(),
             outside: None,
             auto_creates_topics,
+            default_partitions: 1,
+            fetches_from_zone: false,
+        }
+    }
+
+    pub(crate) fn with_default_partitions(self, default_partitions: u32) -> Self {
+        Self {
+            default_partitions,
+            ..self
+        }
+    }
+
+    /// Sets whether leaders direct consumers to a follower in their zone.
+    pub(crate) fn fetching_from_zone(self, fetches_from_zone: bool) -> Self {
+        Self {
+            fetches_from_zone,
+            ..self
         }
     }
 
@@ -184,8 +206,7 @@ struct Conversation {
     /// The deadline by which the connection must authenticate, or be closed. `None` if it has
     /// authenticated, or if authentication is not required.
     login_deadline: Option<tokio::time::Instant>,
-    /// Whether the next frame is a SASL message and not a request.
-    expects_raw_sasl: bool,
+    sasl: sasl::Sasl,
     /// The client id from the request header.
     client: String,
     /// Keeps the appends to each partition in order. Used only on the outside port, which serves
@@ -195,6 +216,7 @@ struct Conversation {
     /// and sequence number if that producer must resend a failed batch before any later batch.
     lines: HashMap<TopicPartition, oneshot::Receiver<Option<Producer>>>,
     producing: Producing,
+    fetch_session: fetch::session::SessionSlot,
     throttle: Throttle,
     /// The connection's group membership state.
     member: Arc<groups::MemberState>,
@@ -216,10 +238,11 @@ impl Conversation {
             kafka,
             cx,
             login_deadline,
-            expects_raw_sasl: false,
+            sasl: sasl::Sasl::default(),
             client: String::new(),
             lines: HashMap::new(),
             producing: Producing::default(),
+            fetch_session: fetch::session::SessionSlot::default(),
             throttle: Throttle::default(),
             member: Arc::default(),
         };
@@ -313,8 +336,8 @@ impl Conversation {
     /// Starts a request. The steps that must run in the order of arrival are completed before this
     /// function returns. The remaining steps run in the returned future.
     async fn begin(&mut self, frame: &[u8]) -> Result<Reply, Ended> {
-        if std::mem::take(&mut self.expects_raw_sasl) {
-            return self.authenticate_raw(frame).map(Either::Left);
+        if let Some(answer) = self.sasl_frame(frame)? {
+            return Ok(Either::Left(answer));
         }
         let (head, mut request) = match Head::read(frame) {
             Err(HeadError::NewerVersions { correlation }) => {
@@ -342,7 +365,7 @@ impl Conversation {
                 answers::api_versions(to, v, Code::None, self.kafka.service.has_transactions())
             }),
             Api::SaslHandshake => self.handshake(requests::sasl_handshake(request)?, to, v),
-            Api::SaslAuthenticate => self.authenticate(requests::sasl_token(request)?, to, v)?,
+            Api::SaslAuthenticate => self.authenticate(requests::sasl_message(request)?, to, v)?,
             _ if self.cx.is_authenticated().is_err() => return Err(Ended::Unknown),
             Api::Metadata => self.metadata(request, to, v).await?,
             Api::FindCoordinator
@@ -408,7 +431,9 @@ fn deferred(written: impl Future<Output = Writer> + Send + 'static) -> Answer {
 /// Returns the Kafka error code for a failed operation on a topic or one of its partitions.
 fn topic_code(error: &ServiceError) -> Code {
     match error.0.status {
-        401 | 403 => Code::TopicAuthorizationFailed,
+        // 401 means that the token ended while the request waited. It gets the retriable code below,
+        // because the client authenticates again, whereas this code would reach the application.
+        403 => Code::TopicAuthorizationFailed,
         404 => Code::UnknownTopicOrPartition,
         500 => Code::KafkaStorageError,
         // Clients do not retry after `PolicyViolation`, and they display the error message.

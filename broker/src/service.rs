@@ -16,6 +16,7 @@ mod end_users;
 pub(crate) mod error;
 pub(crate) mod events;
 pub(crate) mod fetch;
+mod grants;
 pub(crate) mod groups;
 mod holdings;
 mod levels;
@@ -80,6 +81,7 @@ pub(crate) struct ServiceState {
     tails: tails::Tails,
     matches: selection::Matches,
     pub(crate) memory: Memory,
+    fetch_sessions: fetch::session_pool::SessionPool,
     quotas: quotas::Quotas,
     /// How much each end user has scanned.
     scans: end_users::scans::Scans,
@@ -115,6 +117,7 @@ impl Service {
             pages: Pages::default(),
             tails: tails::Tails::default(),
             matches: selection::Matches::default(),
+            fetch_sessions: fetch::session_pool::SessionPool::new(),
             quotas: quotas::Quotas::default(),
             scans: end_users::scans::Scans::default(),
             progress_pages: backup::progress::KeptPages::default(),

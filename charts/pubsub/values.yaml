@@ -56,6 +56,10 @@ broker:
   vacuum: false
   # Delete a consumer group and its offsets after this long without members or commits, e.g. 30d. If null, groups never expire.
   groupExpiry: null
+  # The longest transaction timeout that a Kafka producer may set. Flink's default needs 1h. If null, 15m.
+  transactionMaxTimeout: null
+  # Forget a transactional id after this long without a transaction. If null, 7d.
+  transactionalIdExpiry: null
   # Each broker exports per-partition metrics for at most this many partitions, under-replicated ones first. If null, for all.
   metricsMaxPartitions: null
   # Origins (CORS) whose web pages are allowed to read responses and make changes. ["*"] allows any origin.
@@ -289,8 +293,12 @@ tls:
 kafka:
   # Serve the Kafka protocol on port 9092.
   enabled: false
+  # Direct a Kafka consumer to an in-sync replica in the zone that its client.rack names.
+  fetchFromZone: false
   # Create a missing topic when a Kafka client that may manage it asks for its metadata.
   autoCreateTopics: false
+  # Number of partitions of a topic that a Kafka client creates without specifying one (Kafka's num.partitions).
+  numPartitions: 1
   # appProtocol of the Kafka ports in all Services, e.g. tcp.
   appProtocol: ""
   # A separate Service, whose name ends in -kafka, for clients that can reach only one address, such as those outside the cluster.

@@ -32,6 +32,8 @@ pub enum Feature {
     Deduplication,
     /// Grants can name OIDC users and user groups, and can give the `monitor` permission.
     ExtendedGrants,
+    /// Grants can hold SCRAM users, and brokers forward requests on behalf of such users.
+    ScramUsers,
     /// Coordinators store how long each group has been idle, so that idle groups can expire. A
     /// coordinator of an older release would not reset that time when the group is used.
     GroupExpiry,
@@ -63,10 +65,14 @@ pub enum Feature {
     TopicExtras,
     /// Kafka producers can use transactions.
     Transactions,
+    /// A topic's name can start with `__`. Older brokers treat every such topic as internal.
+    UnderscoreTopics,
     /// Brokers accept the one-way messages that are defined in [`crate::peer::notice`].
     Notices,
     /// Brokers respond to [`crate::peer::Request::GroupReports`].
     GroupReports,
+    /// A Kafka consumer can wait for records at a follower in its zone.
+    FollowerFetching,
     /// Jobs can be snoozed, looked up and cancelled, and a queue can have a rate limit and jitter.
     /// Coordinators store the timeout that each job in flight was granted, and which records a
     /// queue passed over.
@@ -87,6 +93,11 @@ pub enum Feature {
 }
 
 impl Feature {
+    /// Returns the feature that a new topic needs because of its name, if any.
+    pub fn of_topic_name(name: &str) -> Option<Self> {
+        name.starts_with("__").then_some(Self::UnderscoreTopics)
+    }
+
     /// Returns the lowest feature level that includes this feature.
     pub const fn level(self) -> u16 {
         match self {
@@ -116,8 +127,11 @@ impl Feature {
             | Self::Transactions => 8,
             Self::Discard
             | Self::EndUserTokens
+            | Self::FollowerFetching
+            | Self::ScramUsers
             | Self::Notices
             | Self::Selectors
+            | Self::UnderscoreTopics
             | Self::GroupReports
             | Self::GroupRetention
             | Self::ExtendedJobControl

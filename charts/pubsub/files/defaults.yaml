@@ -22,6 +22,8 @@ broker:
   minFreeBytes: null
   vacuum: false
   groupExpiry: null
+  transactionMaxTimeout: null
+  transactionalIdExpiry: null
   metricsMaxPartitions: null
   corsOrigins: []
   maxStreams: null
@@ -123,7 +125,9 @@ tls:
   names: []
 kafka:
   enabled: false
+  fetchFromZone: false
   autoCreateTopics: false
+  numPartitions: 1
   appProtocol: ""
   outside:
     enabled: false

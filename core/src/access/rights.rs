@@ -5,6 +5,7 @@ use crate::access::{
     subjects_fault,
 };
 use crate::control::image::Tenants;
+use crate::ids::is_reserved_topic;
 use crate::wire::tenants::Tenant;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -71,11 +72,15 @@ impl Rights {
         rights.administrator = *identity == Identity::Administrator
             || rights.admit(identity, (&accounts, &[], &users, &groups), now_ms);
         for (name, it) in grants {
-            if rights.admit(
-                identity,
-                (&it.service_accounts, &it.tokens, &it.users, &it.user_groups),
-                now_ms,
-            ) {
+            let is_listed = match identity {
+                Identity::Scram(caller) => it.scram_users.iter().any(|user| user.is(caller)),
+                _ => rights.admit(
+                    identity,
+                    (&it.service_accounts, &it.tokens, &it.users, &it.user_groups),
+                    now_ms,
+                ),
+            };
+            if is_listed {
                 rights
                     .held
                     .push((Source::Grant(name.as_str().into()), it.clone()));
@@ -151,7 +156,7 @@ impl Rights {
         match what {
             // No grant covers internal topics, because they hold every team's offsets and delayed
             // records.
-            What::Topic(name) if name.starts_with("__") => false,
+            What::Topic(name) if is_reserved_topic(name) => false,
             What::Topic(name) => {
                 let implies_dead_letters =
                     matches!(permission, Permission::Read | Permission::Monitor);
@@ -466,6 +471,7 @@ mod tests {
             all.monitors(AllTopics)
                 && all.monitors(Group("g"))
                 && all.sees("t")
+                && all.sees("__debezium-heartbeat.x")
                 && !all.sees("__groups")
         );
         assert!(

@@ -31,6 +31,7 @@
 mod backup;
 mod compaction;
 mod dispatch;
+mod emptied;
 mod expiry;
 mod members;
 mod patterns;
@@ -46,7 +47,7 @@ mod work;
 
 use super::positions::Positions;
 use super::records::Record;
-use super::transactions::{Ending, TransactionalId};
+use super::transactions::{Durations, Ending, TransactionalId};
 use super::work::{DeadLetter, DeadLetterOutcome, Found, Peek};
 use super::{GroupError, GroupReply, GroupRequest, Reader};
 use crate::Mono;
@@ -57,6 +58,7 @@ use crate::limits::{GROUP_PARTITIONS, GROUP_SESSION_MS, INBOX_MAX};
 use crate::record::transaction::Marker;
 use crate::rules::{Rules, Weakening};
 use compaction::LogSize;
+use emptied::Emptied;
 use expiry::Expiry;
 use members::Memberships;
 use pending::PendingOffsets;
@@ -184,6 +186,7 @@ pub struct Groups {
     redrives: Ledgers,
     transactions: Transactions,
     expiry: Expiry,
+    emptied: Emptied,
 
     /// The newest cluster metadata that this coordinator has received.
     image: Option<Arc<Image>>,
@@ -237,6 +240,11 @@ impl Groups {
     /// From now on, deletes consumer groups that have had no members and no commits for `limit_ms`.
     pub fn expire_after(&mut self, now: Mono, limit_ms: u64) {
         self.expiry.enable(now, limit_ms);
+    }
+
+    /// Sets the longest transaction timeout, and when unused transactional ids expire.
+    pub fn limit_transactions(&mut self, durations: Durations) {
+        self.transactions.durations = durations;
     }
 
     /// Starts coordinating after the log is replayed. Every member gets a fresh session, because
@@ -435,6 +443,7 @@ impl Groups {
         }
         self.swept = now;
 
+        self.emptied.expire(now);
         self.transactions.expire(now);
         self.next.records.extend(self.pending.expire(now));
         self.members.expire_all(now, &mut self.next);

@@ -42,6 +42,8 @@ public final class Differential {
         TransactionRequests.register(all);
         GroupAdministration.register(all);
         Versions.register(all);
+        Fetching.register(all);
+        Logins.register(all);
         Requests.register(all);
         Producers.register(all);
         Consumers.register(all);

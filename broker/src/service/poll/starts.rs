@@ -300,5 +300,6 @@ fn without_offsets(topic: &Topic) -> Joined {
         by_others: Vec::new(),
         positioned: Vec::new(),
         session_timeout_ms: 0,
+        is_waiting: false,
     }
 }

@@ -32,6 +32,12 @@
 {{- with .Values.broker.groupExpiry }}
 - {name: PUBSUB_GROUP_EXPIRY, value: {{ quote . }}}
 {{- end }}
+{{- with .Values.broker.transactionMaxTimeout }}
+- {name: PUBSUB_TRANSACTION_MAX_TIMEOUT, value: {{ quote . }}}
+{{- end }}
+{{- with .Values.broker.transactionalIdExpiry }}
+- {name: PUBSUB_TRANSACTIONAL_ID_EXPIRY, value: {{ quote . }}}
+{{- end }}
 {{- if not (kindIs "invalid" .Values.broker.metricsMaxPartitions) }}
 - {name: PUBSUB_METRICS_MAX_PARTITIONS, value: {{ int64 .Values.broker.metricsMaxPartitions | quote }}}
 {{- end }}
@@ -69,8 +75,14 @@
 {{- if .Values.kafka.enabled }}
 - {name: PUBSUB_KAFKA_PORT, value: "9092"}
 {{- end }}
+{{- if .Values.kafka.fetchFromZone }}
+- {name: PUBSUB_KAFKA_FETCH_FROM_ZONE, value: "true"}
+{{- end }}
 {{- if .Values.kafka.autoCreateTopics }}
 - {name: PUBSUB_KAFKA_AUTO_CREATE_TOPICS, value: "true"}
+{{- end }}
+{{- if gt (int .Values.kafka.numPartitions) 1 }}
+- {name: PUBSUB_KAFKA_NUM_PARTITIONS, value: {{ int .Values.kafka.numPartitions | quote }}}
 {{- end }}
 {{- if .Values.kafka.outside.enabled }}
 - {name: PUBSUB_KAFKA_OUTSIDE_PORT, value: "9095"}
