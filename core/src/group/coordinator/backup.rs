@@ -10,7 +10,7 @@ use crate::group::redrive::TooManyRanges;
 use crate::group::selectors::SELECTORS_MAX;
 use crate::group::{GroupError, Reader};
 use crate::ids::{TopicId, TopicPartition};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 impl Groups {
     /// Returns the committed offsets and work queue state of every reader (a group, or a consumer
@@ -88,7 +88,7 @@ impl Groups {
         for selector in saved.selectors.iter().take(SELECTORS_MAX) {
             let log = &mut self.next.records;
             self.selectors
-                .store(&reader, selector, BTreeSet::new(), None, log);
+                .store(&reader, selector, BTreeMap::new(), None, log);
         }
 
         let committed = self
