@@ -433,6 +433,33 @@ spec:
                   type: string
                 maxItems: 200
                 type: array
+              scramUsers:
+                description: Users that Kafka clients log in as with SCRAM-SHA-256 or SCRAM-SHA-512.
+                items:
+                  description: A SCRAM user, whose password is in a Secret.
+                  properties:
+                    name:
+                      description: The user name.
+                      maxLength: 255
+                      minLength: 1
+                      type: string
+                    secretKey:
+                      description: The key of the password in the Secret. By default it is password.
+                      maxLength: 253
+                      minLength: 1
+                      nullable: true
+                      type: string
+                    secretName:
+                      description: The Secret with the password, in the Grant's namespace. The operator must be allowed to get it.
+                      maxLength: 253
+                      pattern: ^[a-z0-9][-.a-z0-9]*$
+                      type: string
+                  required:
+                  - name
+                  - secretName
+                  type: object
+                maxItems: 16
+                type: array
               serviceAccounts:
                 description: Service accounts, for example billing/worker, or billing/* for all accounts of a namespace.
                 items:
@@ -749,8 +776,8 @@ spec:
                 - message: use 1ms to 24h
                   rule: duration(self) >= duration('1ms') && duration(self) <= duration('24h')
               topic:
-                description: Name of the Topic whose records the workers process.
-                maxLength: 253
+                description: Name of the Topic whose records the workers process, or a comma-separated list of such names and of patterns, such as urgent,orders.*. A pattern matches the names of topics on the brokers, in a tenant after its prefix. Topics that match later get the settings before their first job.
+                maxLength: 1024
                 minLength: 1
                 type: string
               topicNamespace:
@@ -764,6 +791,8 @@ spec:
             x-kubernetes-validations:
             - message: 'deadLetterTopic must be another Topic: the group would receive its own dead letters'
               rule: '!has(self.deadLetterTopic) || has(self.topicNamespace) || self.deadLetterTopic != self.topic'
+            - message: a pattern or a list of topics cannot be combined with topicNamespace or deadLetterRetention
+              rule: '!(self.topic.contains(''*'') || self.topic.contains('','')) || !(has(self.topicNamespace) || has(self.deadLetterRetention))'
           status:
             description: Progress of the group, as last reported by the brokers.
             nullable: true
