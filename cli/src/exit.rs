@@ -57,10 +57,12 @@ impl Failure {
 
     /// A broker rejected the request.
     pub(crate) fn refused(code: ProblemCode, text: impl Into<String>) -> Self {
+        let text: String = text.into();
+        let hint = hint_for(code, &text);
         Self {
             code: 4,
-            text: text.into(),
-            hints: hint_for(code).into_iter().map(str::to_owned).collect(),
+            text,
+            hints: hint.into_iter().map(str::to_owned).collect(),
         }
     }
 
@@ -111,9 +113,14 @@ impl Failure {
 
 const QUOTA_HINT: &str = "`pubsub quota show` shows quotas and usage; an administrator can raise them with `pubsub quota set`";
 
-/// Returns a hint on what the user can do about an API error code.
-fn hint_for(code: ProblemCode) -> Option<&'static str> {
+/// Returns a hint on what the user can do about an API error.
+fn hint_for(code: ProblemCode, text: &str) -> Option<&'static str> {
     Some(match code.as_str() {
+        // An invalid name has the same code as a missing topic. These are the words of `InvalidName`.
+        "TOPIC_NOT_FOUND" if text.contains("is not valid") => {
+            "list the topics with `pubsub topic list`. `pubsub subscribe`, `pubsub work` and \
+             `pubsub group set` accept patterns, with * as the only wildcard, as in 'orders.*'"
+        }
         "TOPIC_NOT_FOUND" => {
             "create the topic with `pubsub topic create NAME`, or list the topics with `pubsub topic list`"
         }
@@ -208,6 +215,16 @@ mod tests {
         assert!(rejected.hints.concat().contains("--ca-file"));
         assert!(!rejected.hints.concat().contains("pubsub local"));
         assert!(refused.hints.concat().contains("pubsub local"));
+    }
+
+    #[test]
+    fn a_topic_with_an_invalid_name_is_not_to_be_created() {
+        let invalid = pubsub_core::ids::TopicName::try_from("orders.>").err();
+        let text = invalid.map(|error| error.to_string()).unwrap_or_default();
+        let failure = Failure::refused(ProblemCode::TopicNotFound, text);
+
+        assert!(failure.hints.concat().contains("'orders.*'"));
+        assert!(!failure.hints.concat().contains("create"));
     }
 
     #[test]

@@ -90,7 +90,7 @@ impl From<FlatRecord> for TakenRecord {
     }
 }
 
-/// Response to `POST /take`. For a request with `topics`, each record also has a `topic`, and `warnings` lists why matching topics were left out, if any were.
+/// Response to `POST /take`. For a request with `topics`, each record also has a `topic`, and `warnings` lists why matching topics were left out, or says that none matches.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Taken {

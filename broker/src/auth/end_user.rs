@@ -13,8 +13,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-const RESTRICTED: &str = "a token for end users can only read its own keys, from its topic's stream, \
-    records or poll route, without a group, a consumer id or raw batches";
+const RESTRICTED: &str = "a token for end users can only read its own keys in its topic, with a stream \
+    (GET /topics/TOPIC/stream, or a client's stream()) or a plain read of the records or poll URL. \
+    Everything else needs an ordinary token, including consumers and `pubsub subscribe`";
 
 /// What a token allows, and to whom. Unknown fields are rejected, because a later release may add a
 /// restriction that must not be ignored.

@@ -6,7 +6,7 @@ use crate::peer::link::LinkError;
 use crate::store::StoreError;
 use pubsub_core::control::Refusal;
 use pubsub_core::group::GroupError;
-use pubsub_core::ids::{BrokerId, InvalidName, Offset};
+use pubsub_core::ids::{BrokerId, InvalidName, Offset, TopicName};
 use pubsub_core::partition::AppendError;
 use pubsub_core::wire::error::{Detail, FieldError, Problem, ProblemCode};
 
@@ -124,14 +124,23 @@ fn shorten(text: &mut String) {
     }
 }
 
-/// Returns the error for a topic that does not exist.
+/// Returns the error for a topic that does not exist, or whose name no topic can have.
 pub(crate) fn topic_not_found(name: &str) -> ServiceError {
-    let given: String = name.chars().take(80).collect();
+    let reason = match TopicName::try_from(name) {
+        Ok(_) => {
+            let given: String = name.chars().take(80).collect();
+            format!("there is no topic {given:?}; create it with POST /admin/topics?name=…")
+        }
+        // Besides a selector's characters, these are the wildcards of NATS, AMQP and MQTT.
+        Err(invalid) if name.contains(['*', ',', '>', '#', '+']) => format!(
+            "{invalid}. This request takes one topic. Polls, streams and takes accept patterns in \
+             `topics`, with * as the only wildcard, as in GET /stream?topics=orders.*"
+        ),
+        Err(invalid) => invalid.to_string(),
+    };
     ServiceError::new(
         ProblemCode::TopicNotFound,
-        format!(
-            "Topic not found: there is no topic {given:?}; create it with POST /admin/topics?name=…"
-        ),
+        format!("Topic not found: {reason}"),
     )
 }
 
@@ -434,6 +443,25 @@ pub(crate) fn unanswered_read(to: BrokerId, error: LinkError) -> ServiceError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_topic_with_a_valid_name_is_to_be_created() {
+        for (name, is_valid, is_pattern) in [
+            ("orders", true, false),
+            ("my orders", false, false),
+            ("orders.*", false, true),
+            ("orders.>", false, true),
+            ("orders.#", false, true),
+        ] {
+            let error = topic_not_found(name);
+            let text = error.to_string();
+
+            assert_eq!(error.code(), ProblemCode::TopicNotFound);
+            assert_eq!(text.contains("create it"), is_valid, "{text}");
+            assert_eq!(text.contains("is not valid"), !is_valid, "{text}");
+            assert_eq!(text.contains("topics="), is_pattern, "{text}");
+        }
+    }
 
     #[test]
     fn a_refused_connection_is_definite() {

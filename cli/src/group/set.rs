@@ -20,6 +20,7 @@ use pubsub_core::limits::{
 use pubsub_core::selector::Selector;
 use pubsub_core::wire::work::SelectorStatus;
 use pubsub_core::wire::work::{BeginAt, DeadLetterMode, Multiplier, WorkSettings, WorkStatus};
+use serde_json::Value;
 use std::time::Duration;
 
 /// The examples at the end of the command's help.
@@ -140,7 +141,7 @@ pub(super) fn shown_selector(selector: &SelectorStatus) -> String {
     let defaults: Vec<String> = selector
         .defaults
         .iter()
-        .map(|(name, value)| format!("{name}={value}"))
+        .map(|(name, value)| shown_default(name, value))
         .collect();
     let defaults = if defaults.is_empty() {
         "none".to_owned()
@@ -148,6 +149,20 @@ pub(super) fn shown_selector(selector: &SelectorStatus) -> String {
         escaped(&defaults.join(", ")).into_owned()
     };
     format!("topics {}\ndefaults      {defaults}", selector.topics)
+}
+
+/// Formats one default setting. A filter is in the syntax of `--filter`.
+fn shown_default(name: &str, value: &Value) -> String {
+    if name == "filter"
+        && let Ok(conditions) = serde_json::from_value::<Vec<Condition>>(value.clone())
+    {
+        if conditions.is_empty() {
+            return "filter none".to_owned();
+        }
+        let texts: Vec<String> = conditions.iter().map(text_of).collect();
+        return format!("filter {}", texts.join(" and "));
+    }
+    format!("{name}={value}")
 }
 
 fn ack_wait(text: &str) -> Result<Duration, String> {
@@ -406,6 +421,15 @@ fn text_of(condition: &Condition) -> String {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn a_default_filter_is_shown_in_the_syntax_of_the_option() {
+        let filter = serde_json::json!([{"equals": "ann"}, {"header": "kind", "prefix": "a"}]);
+        let shown = shown_default("filter", &filter);
+
+        assert_eq!(shown, "filter key=ann and header:kind^=a");
+        assert_eq!(shown_default("paused", &Value::Bool(true)), "paused=true");
+    }
 
     #[test]
     fn a_condition_is_read_and_shown_in_the_same_way() {

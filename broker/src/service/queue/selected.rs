@@ -25,6 +25,9 @@ use tokio::time::Instant;
 /// How long to wait for the metadata of a topic that the coordinator already knows.
 const METADATA_WAIT: Duration = Duration::from_millis(500);
 
+/// The warning for a selector that matches none of the topics that the caller may read.
+pub(super) const NO_MATCH: &str = "no topic matches yet";
+
 /// A take request that is waiting for the jobs of several topics.
 struct TakingAny {
     service: Service,
@@ -251,7 +254,11 @@ impl TakingAny {
     }
 
     fn without_jobs(&self, resolved: &Resolved, reply: WorkedAny) -> Delivery {
-        let warnings = self.warnings(&reply);
+        let mut warnings = self.warnings(&reply);
+        if resolved.topics.is_empty() {
+            warnings.push(NO_MATCH.to_owned());
+        }
+
         let mut worked = Worked {
             taken: vec![],
             ..reply.worked

@@ -159,6 +159,17 @@ async fn a_pattern_does_not_return_the_jobs_that_its_group_has_dead_lettered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_take_warns_while_no_topic_matches() {
+    let cluster = CLUSTER.get().await;
+    let site = Site::new(&cluster);
+    let taken = site.take("*", 0).await;
+    assert_eq!(taken["warnings"], json!(["no topic matches yet"]));
+
+    site.create("jobs", &[]).await;
+    assert_eq!(site.take("*", 0).await.get("warnings"), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_topic_that_consumers_read_is_reported_and_receipts_are_rejected() {
     let cluster = CLUSTER.get().await;
     let site = Site::new(&cluster);

@@ -6,7 +6,7 @@ use crate::service::context::Context;
 use crate::service::dead_letters::principal_to_store;
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::patterns::refusal;
-use crate::service::queue::selected::{queue_topics, warnings_of};
+use crate::service::queue::selected::{NO_MATCH, queue_topics, warnings_of};
 use crate::service::topics::Topic;
 use futures::future::try_join_all;
 use pubsub_core::describe;
@@ -55,7 +55,7 @@ pub(super) async fn configure(
     let mut status = status(&description, &selector, &topics);
     status.warnings.extend(warnings_of(&left_out));
     if topics.is_empty() && !request.defaults_only {
-        status.warnings.push("no topic matches yet".to_owned());
+        status.warnings.push(NO_MATCH.to_owned());
     }
     Ok(status)
 }
