@@ -24,6 +24,7 @@
 
 mod acks;
 mod compression;
+mod conversion;
 mod copy;
 mod json;
 mod kafka;

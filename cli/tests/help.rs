@@ -140,7 +140,8 @@ fn every_example_is_understood() {
                 .split(['>', '|'])
                 .next()
                 .unwrap();
-            let words: Vec<String> = command.split_whitespace().map(str::to_owned).collect();
+            let unquote = |word: &str| word.trim_matches('\'').to_owned();
+            let words: Vec<String> = command.split_whitespace().map(unquote).collect();
             // Add --help so that the example is parsed but not run. The arguments after --exec
             // belong to another program.
             let end = words

@@ -5,7 +5,7 @@
 //! format therefore receives a large batch only when a single record does not fit into an ordinary
 //! batch. Code that publishes a batch must check its size against [`TopicConfig::batch_bytes_max`].
 
-use super::{Batch, kafka};
+use super::Batch;
 use crate::ids::TopicName;
 use crate::limits::{
     BATCH_BYTES_MAX, KEY_AND_HEADERS_BYTES_MAX, LARGE_BATCH_BYTES_MAX, RECORD_BYTES_MAX,
@@ -14,43 +14,12 @@ use crate::topic::TopicConfig;
 use std::io::Cursor;
 
 /// The space that a record leaves in a batch for framing and dead-letter headers, in bytes.
-const DEAD_LETTER_BYTES: usize = 64 << 10;
+pub(super) const DEAD_LETTER_BYTES: usize = 64 << 10;
 
 impl Batch {
     /// Returns whether the batch exceeds the size limit of an ordinary batch.
     pub fn is_large(&self) -> bool {
         self.bytes.len() > BATCH_BYTES_MAX
-    }
-
-    /// Checks that each record of a Kafka batch fits into a batch of `bytes_max` bytes, both when
-    /// it is converted for HTTP readers and when it is copied as a dead letter.
-    ///
-    /// This converts every record, so call it only if one exceeds its topic's record limit.
-    ///
-    /// # Errors
-    /// Returns a message for the producer that names the exceeded limit.
-    pub fn check_kafka_conversion(&self, bytes_max: usize) -> Result<(), String> {
-        let most = bytes_max.saturating_sub(DEAD_LETTER_BYTES);
-        let body = self.kafka_body().map_err(|error| error.to_string())?;
-
-        for record in kafka::records(&body, 0) {
-            let record = record.map_err(|error| error.to_string())?;
-            let (json_headers, _, value) = record.plain(false);
-
-            // A dead letter has Kafka's format, in which repeated header names take more space.
-            let mut kafka_headers = Vec::new();
-            record.headers.write(&mut kafka_headers);
-            let headers = json_headers.len().max(kafka_headers.len());
-
-            let bytes = record.key.map_or(0, <[u8]>::len) + headers + value.len();
-            if bytes > most {
-                return Err(format!(
-                    "a record has {bytes} bytes when it is decompressed and its text is escaped as JSON; \
-                     the limit is {most}: raise the topic's max.message.bytes"
-                ));
-            }
-        }
-        Ok(())
     }
 
     /// Returns the size limit for this batch, in bytes. Kafka batches and batches of one record

@@ -293,8 +293,8 @@ async fn a_second_worker_waits_as_a_spare_and_takes_over_when_the_first_leaves()
             Signal::TERM,
         )
         .unwrap();
-        topic.publish(1, value).await;
         assert!(first.wait().await.unwrap().success());
+        topic.publish(1, value).await;
         let status = Http::new()
             .get(&format!("{}/groups/{group}", cluster.url(1)))
             .await

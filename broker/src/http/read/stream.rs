@@ -145,8 +145,8 @@ pub(crate) async fn stream_topics(State(app): State<App>, call: Call) -> Service
 }
 
 async fn open_selector(app: &App, call: Call) -> ServiceResult<Response> {
-    let selector = options::selector(&call)?;
     let wanted = options::parse(&call)?;
+    let selector = options::selector(&call)?;
     let resumed = options::resumed(&call, Position::parse)?;
     if matches!(wanted.start, Start::Offset(_)) {
         let msg = "each partition has its own offsets: use earliest, latest or a time";

@@ -295,7 +295,10 @@ impl Run {
         topics: &[usize],
     ) -> Result<()> {
         loop {
-            let path = format!("/poll?{query}&timeout_ms=0&position={}", reader.resume_at);
+            let mut path = format!("/poll?{query}&timeout_ms=0");
+            if !reader.resume_at.is_empty() {
+                path = format!("{path}&position={}", reader.resume_at);
+            }
             let page = self.page(&path, reader.expects_more(self, topics)).await?;
             for found in items(&page["records"]) {
                 reader.receive(self, self.topic_among(topics, found)?, found)?;
