@@ -414,7 +414,7 @@ test('a topic gets a deduplication window, and is purged after its name is typed
   await button(page, 'Save').click();
   await sees(page, 'Saved.');
   await eventually('the window is set', async () => (await api('GET', 'admin/topics/logs')).config.dedup_window_ms === 60_000);
-  assert.deepEqual(await page.locator('.tabs a').allTextContents(), ['records', 'delayed', 'partitions', 'groups', 'settings']);
+  assert.deepEqual(await page.locator('.tabs a').allTextContents(), ['records', 'search', 'delayed', 'partitions', 'groups', 'settings']);
   await capture(page, 'topic-settings');
   await button(page, 'Purge records…').click();
   for (const [before, name, outcome] of [['', 'log', 'The name does not match logs.'], ['last 2', 'logs', 'Use an offset or a time'], ['2001-01-01', 'logs', 0], ['2', 'logs', 2], ['', 'logs', 5]]) {
