@@ -6,6 +6,7 @@ use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::topics::Topic;
 use pubsub_core::access::{Action, What};
 use pubsub_core::control::image::Image;
+use pubsub_core::group::Reader;
 use pubsub_core::limits::SELECTED_PARTITIONS_MAX;
 use pubsub_core::selector::Selector;
 use std::collections::BTreeMap;
@@ -14,6 +15,9 @@ use tokio::time::Instant;
 
 /// The maximum number of selectors whose matches are cached.
 const CACHED_SELECTORS_MAX: usize = 256;
+/// The maximum number of topics that a selector may match for a member of a consumer group. Each
+/// join rebalances and stores the whole group, so more would occupy a coordinator that groups share.
+const MEMBER_TOPICS_MAX: usize = 200;
 
 /// The topics that a selector matches, and that the caller may read.
 pub(crate) struct Selection {
@@ -21,6 +25,25 @@ pub(crate) struct Selection {
     pub(crate) topics: Vec<Topic>,
     /// The version of the metadata in which they were selected.
     pub(crate) version: u64,
+}
+
+impl Selection {
+    /// Checks that `reader` may join all of these topics.
+    ///
+    /// # Errors
+    /// 422 if the reader is a group, and there are more than [`MEMBER_TOPICS_MAX`] topics.
+    pub(super) fn joinable_by(self, reader: &Reader) -> ServiceResult<Self> {
+        let count = self.topics.len();
+        if reader.group().is_none() || count <= MEMBER_TOPICS_MAX {
+            return Ok(self);
+        }
+
+        let msg = format!(
+            "{count} topics match, and the limit for a consumer group is {MEMBER_TOPICS_MAX}: use a \
+             narrower pattern, workers, or a consumer_id without a group"
+        );
+        Err(ServiceError::field("value_error", &["topics"], msg))
+    }
 }
 
 /// Caches the matches of selectors until the metadata changes, so that a request does not compare

@@ -230,6 +230,7 @@ impl Follower {
         };
         let selector = &selected.selector;
         let selection = self.service.select_topics(&self.cx, selector).await?;
+        let selection = selection.joinable_by(&self.wanted.who.reader)?;
 
         if !self.lanes.have_layout_of(&selection.topics) {
             self.leave_tails();
@@ -318,6 +319,7 @@ async fn select_first(
     let reader = &wanted.who.reader;
     may_read_selected(cx, reader)?;
     let selection = service.select_topics(cx, &selector).await?;
+    let selection = selection.joinable_by(reader)?;
     let topics = &selection.topics;
 
     let first_topics = match reader {

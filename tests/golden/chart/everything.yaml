@@ -1825,16 +1825,21 @@ spec:
             - {name: PUBSUB_TIMEOUT_SCALE, value: "3"}
             - {name: PUBSUB_MIN_FREE_BYTES, value: "1073741824"}
             - {name: PUBSUB_GROUP_EXPIRY, value: "30d"}
+            - {name: PUBSUB_TRANSACTION_MAX_TIMEOUT, value: "1h"}
+            - {name: PUBSUB_TRANSACTIONAL_ID_EXPIRY, value: "3d"}
             - {name: PUBSUB_METRICS_MAX_PARTITIONS, value: "0"}
             - {name: PUBSUB_BALANCE, value: "auto"}
             - {name: PUBSUB_VACUUM, value: "true"}
+            - {name: PUBSUB_MAX_STREAMS, value: "50000"}
             - {name: PUBSUB_CORS_ORIGINS, value: "https://a.example,https://b.example"}
             - {name: PUBSUB_AUTH, value: "auto"}
             - {name: PUBSUB_ADMINS, value: "pubsub/*"}
             - {name: PUBSUB_AUDIENCE, value: "events.pubsub"}
             - {name: PUBSUB_TLS_DIR, value: /tls}
             - {name: PUBSUB_KAFKA_PORT, value: "9092"}
+            - {name: PUBSUB_KAFKA_FETCH_FROM_ZONE, value: "true"}
             - {name: PUBSUB_KAFKA_AUTO_CREATE_TOPICS, value: "true"}
+            - {name: PUBSUB_KAFKA_NUM_PARTITIONS, value: "3"}
             - {name: PUBSUB_KAFKA_OUTSIDE_PORT, value: "9095"}
             - {name: PUBSUB_KAFKA_OUTSIDE_ADVERTISED, value: "kafka.example.com:30095"}
             - name: PUBSUB_CLUSTER_SECRET
@@ -2159,12 +2164,12 @@ spec:
             description: Records arrive faster than the group processes them, or it has no consumers. pubsub group describe shows the lag of each partition; pubsub group delete removes an unused group.
             runbook: docs/operations/runbook.md#a-group-does-not-catch-up
         - alert: PubsubTransactionStuck
-          # The same offset as 15 minutes ago, the longest timeout of a transaction. Only the leader exports it, and only while one is open.
+          # The same offset as 15 minutes ago, by default the longest timeout of a transaction. Only the leader exports it, and only while one is open.
           expr: 'max by (topic, partition) (pubsub_last_stable_offset{namespace="pubsub", job="events-broker"}) == max by (topic, partition) (pubsub_last_stable_offset{namespace="pubsub", job="events-broker"} offset 15m)'
           for: 2m
           labels: {severity: warning, namespace: "pubsub", release: "pubsub"}
           annotations:
-            summary: A transaction has blocked {{ $labels.topic }}/{{ $labels.partition }} for longer than any timeout allows
+            summary: A transaction has blocked {{ $labels.topic }}/{{ $labels.partition }} for over 15 minutes
             description: Consumers of committed records cannot read past it. pubsub transaction list shows the transaction.
             runbook: docs/operations/runbook.md#a-transaction-is-stuck
         - alert: PubsubVolumeNearlyFull
@@ -2195,8 +2200,8 @@ spec:
             runbook: docs/operations/runbook.md#a-tenant-is-near-another-quota
         - alert: PubsubPoolNearlyFull
           # The recommended pool_percent is 80, so the threshold is below that.
-          # Idle producers are forgotten only to make room, so their pool is full in healthy use.
-          expr: 'max by (pod, pool) (pubsub_pool_usage{namespace="pubsub", job="events-broker", pool!="idempotent_producers"} / pubsub_pool_limit{namespace="pubsub", job="events-broker"} or label_replace(pubsub_client_connections{namespace="pubsub", job="events-broker"} / pubsub_client_connections_max{namespace="pubsub", job="events-broker"}, "pool", "connections", "", "")) > 0.75'
+          # Idle producers and transactional ids are forgotten to make room, so their pools can be full in healthy use.
+          expr: 'max by (pod, pool) (pubsub_pool_usage{namespace="pubsub", job="events-broker", pool!~"idempotent_producers|transactional_ids"} / pubsub_pool_limit{namespace="pubsub", job="events-broker"} or label_replace(pubsub_client_connections{namespace="pubsub", job="events-broker"} / pubsub_client_connections_max{namespace="pubsub", job="events-broker"}, "pool", "connections", "", "")) > 0.75'
           for: 10m
           labels: {severity: warning, namespace: "pubsub", release: "pubsub"}
           annotations:

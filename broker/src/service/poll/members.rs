@@ -32,11 +32,13 @@ pub(crate) async fn subscribe(
         .map(|text| instance(text, "body"))
         .transpose()?;
     cx.may_use_group(request.group_id.as_str())?;
-    let topics = service.select_topics(cx, &selector).await?.topics;
+    let reader = Reader::Group(request.group_id);
+    let selection = service.select_topics(cx, &selector).await?;
+    let topics = selection.joinable_by(&reader)?.topics;
 
     let anew = instance.is_some() && request.member_epoch.is_none();
     let who = Identity {
-        reader: Reader::Group(request.group_id),
+        reader,
         consumer: Some(request.consumer_id),
         instance,
         member_epoch: request.member_epoch,

@@ -92,6 +92,7 @@ impl SelectedPoll<'_> {
                 cx.may_use_group(group.as_str())?;
             }
             let selection = service.select_topics(cx, &wanted.selector).await?;
+            let selection = selection.joinable_by(&wanted.who.reader)?;
             let (topics, version) = (selection.topics, selection.version);
             let mut assignment = reader
                 .assign(&topics, version, &mut position, is_first)

@@ -1,6 +1,6 @@
 //! Selectors that match as many topics as they may.
 
-use super::{create, each, poll, post};
+use super::{create, each, get, poll, post};
 use futures::future::join_all;
 use pubsub_tests::cluster::{Cluster, Settings};
 use pubsub_tests::sse::EventStream;
@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const TOPICS: usize = 1_000;
+/// The limit for a consumer group, and a selector that matches the last topics up to it.
+const MEMBER_TOPICS: (usize, &str) = (200, "many.08*,many.09*");
 const CREATED_AT_ONCE: usize = 20;
 const WAIT: Duration = Duration::from_secs(60);
 
@@ -30,14 +32,29 @@ async fn a_thousand_topics_can_be_polled_streamed_and_taken_from() {
     }
     topics[TOPICS - 1].publish(1, "last").await;
 
+    let refused = get(
+        &cluster,
+        1,
+        "/poll?topics=many.*&group_id=polls&consumer_id=a",
+    )
+    .await;
+    let problem = refused.expect_problem(422, "VALIDATION_FAILED").to_string();
+    assert!(problem.contains("for a consumer group is 200"), "{problem}");
+
+    let alone = poll(&cluster, 1, "topics=many.*&consumer_id=alone");
+    let page = timed("poll with a consumer id", alone).await;
+    assert_eq!(each(&page, "value"), ["last"]);
+
+    let (count, selector) = MEMBER_TOPICS;
     let members = ["a", "b", "c"];
     for (turn, member) in members.iter().chain(&members).enumerate() {
-        let query = format!("topics=many.*&group_id=polls&consumer_id={member}&timeout_ms=1000");
+        let query =
+            format!("topics={selector}&group_id=polls&consumer_id={member}&timeout_ms=1000");
         let what = format!("poll {turn} in a group, as {member}");
         let page = timed(&what, poll(&cluster, 1, &query)).await;
 
         let listed = page["topics"].as_array().unwrap();
-        assert_eq!(listed.len(), TOPICS);
+        assert_eq!(listed.len(), count);
         assert_eq!(listed.iter().find(|it| !it["error"].is_null()), None);
         if turn == 0 {
             assert_eq!(each(&page, "value"), ["last"]);
