@@ -209,6 +209,12 @@ pub(crate) fn is_at_limit() -> bool {
     BUDGET.clients.available_permits() == 0
 }
 
+/// Returns whether so few descriptors are left for clients that no more streams may be opened.
+/// Streams stay for long, so they would otherwise lock out publishers.
+pub(crate) fn is_near_limit() -> bool {
+    BUDGET.clients.available_permits() < BUDGET.clients_max / 32
+}
+
 pub(crate) fn register_metrics(registry: &mut Registry) {
     let limit: Gauge = Gauge::default();
     limit.set(i64::try_from(BUDGET.clients_max).expect("the limit is capped"));

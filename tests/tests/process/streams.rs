@@ -10,6 +10,7 @@ use pubsub_tests::http::{Content, Http};
 use pubsub_tests::sse::{Event, EventStream};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 static CLUSTER: Shared = Shared::new(Settings::default);
@@ -560,6 +561,32 @@ async fn streams_have_a_bound_and_end_in_order_when_their_broker_stops() {
     }
     cluster.start_broker(1);
     cluster.wait_broker_ready(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn streams_leave_connections_for_publishers() {
+    let settings = Settings {
+        brokers: 1,
+        voters: vec![1],
+        open_files: Some((512, 512)),
+        ..Settings::default()
+    };
+    let cluster = Arc::new(Cluster::ready(settings).await);
+    let topic = Topic::create(&cluster, 1, "crowded", "rf=1").await;
+
+    let mut streams = Vec::new();
+    let refusal = loop {
+        match EventStream::open(&url(&topic, 1, ""), "").await {
+            Ok(stream) => streams.push(stream),
+            Err(refusal) => break refusal.to_string(),
+        }
+    };
+    assert!(refusal.contains("accepts no more streams"), "{refusal}");
+
+    let publish = format!("{}/topics/{}/publish", cluster.url(1), topic.name);
+    let published = Http::new().post_json(&publish, &json!({"value": 1})).await;
+    published.unwrap().expect(200);
+    streams[0].next_of("record", SOON).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,9 +9,10 @@ mod body;
 mod options;
 mod write;
 
-use crate::http::serve::slots::Holder;
+use crate::http::serve::slots::{COME_BACK_MS, Holder};
 use crate::http::serve::sse::{events, is_event_source, or_come_back};
 use crate::http::serve::{App, Call, Segments};
+use crate::net::descriptors;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
@@ -25,7 +26,7 @@ use pubsub_core::group::Reader;
 use pubsub_core::group::stream::EventId;
 use pubsub_core::peer::Start;
 use pubsub_core::position::Position;
-use pubsub_core::wire::error::Problem;
+use pubsub_core::wire::error::{Problem, ProblemCode};
 use std::sync::Arc;
 
 /// Streams a topic's records.
@@ -198,12 +199,29 @@ fn restrict(cx: &Context, topic: &str, wanted: &mut StreamOptions) -> ServiceRes
     Ok(cx)
 }
 
+/// Refuses a stream if its connection is one of the last that the broker can accept, and closes
+/// that connection.
+fn check_connections(cx: &Context) -> ServiceResult<()> {
+    if !descriptors::is_near_limit() {
+        return Ok(());
+    }
+    if let Some(connection) = &cx.connection {
+        connection.drain();
+    }
+
+    let detail = "this broker is near its limit on open files, and accepts no more streams; retry \
+        later or use another broker";
+    Err(ServiceError::new(ProblemCode::Overloaded, detail).retry_after_ms(COME_BACK_MS))
+}
+
 async fn open(
     app: &App,
     source: Source,
     wanted: StreamOptions,
     cx: Context,
 ) -> ServiceResult<Response> {
+    check_connections(&cx)?;
+
     // A selector's tenant is the one that its first item names.
     let topic = match &source {
         Source::Topic(topic, _) => topic.name.as_str(),

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The retry delay for a client that finds no free slot, in milliseconds.
-const COME_BACK_MS: u64 = 5_000;
+pub(crate) const COME_BACK_MS: u64 = 5_000;
 /// How long a client may stop reading its stream before the stream's slot can be given to another
 /// client. A client that keeps reading never reaches this limit, even without records, because the
 /// broker sends keep-alives much more often.
