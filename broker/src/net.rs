@@ -4,6 +4,7 @@ pub(crate) mod connection;
 pub(crate) mod descriptors;
 pub(crate) mod server;
 pub(crate) mod tls;
+mod when_woken;
 
 use anyhow::Context;
 use tokio::net::{TcpListener, TcpSocket};

@@ -4,6 +4,7 @@ use crate::auth::Via;
 use crate::net::connection::Connection;
 use crate::net::descriptors::{Admission, Admitted, Port};
 use crate::net::tls::{Encryption, Socket};
+use crate::net::when_woken::when_woken;
 use axum::response::{IntoResponse, Response};
 use http::{Request, StatusCode, header};
 use hyper::body::Incoming;
@@ -100,7 +101,7 @@ where
             tokio::select! {
                 biased;
                 () = served => {}
-                () = handle.closed() => tracing::debug!(%from, "a connection was closed to free memory or a descriptor"),
+                () = when_woken(handle.closed()) => tracing::debug!(%from, "a connection was closed to free memory or a descriptor"),
             }
         });
     }
@@ -144,7 +145,7 @@ async fn serve_connection<S>(
     let served = tokio::select! {
         biased;
         served = &mut connection => served,
-        _ = cancel.run_until_cancelled(handle.draining()) => {
+        _ = when_woken(cancel.run_until_cancelled(handle.draining())) => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
