@@ -51,6 +51,13 @@ struct Accepted {
     lifetime_ms: i64,
 }
 
+/// Returns whether a connection of `before` may re-authenticate as `after`. A static token has no
+/// name, so the token that replaces it in a rotation cannot be told from another principal's.
+fn may_succeed(before: &Identity, after: &Identity) -> bool {
+    matches!((before, after), (Identity::Token(_), Identity::Token(_)))
+        || before.is_same_principal(after)
+}
+
 /// Returns the deadline by which a connection must authenticate, counted from now.
 pub(super) fn login_deadline() -> Instant {
     Instant::now() + LOGIN_TIMEOUT
@@ -165,7 +172,7 @@ impl Conversation {
             return Err(denied);
         }
         if let (Some(before), Some(after)) = (&self.sasl.identity, &identity)
-            && !before.is_same_principal(after)
+            && !may_succeed(before, after)
         {
             return Err(Denied::Unknown(format!(
                 "re-authentication cannot change the principal from {before} to {after}"

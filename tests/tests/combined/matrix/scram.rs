@@ -9,8 +9,10 @@ use crate::scram::{Login, SHA_256, SHA_512};
 use anyhow::{Context, Result};
 use futures::StreamExt;
 use pubsub_core::kafka::Api;
+use pubsub_tests::http::Answer;
 use pubsub_tests::kafka::Connection;
 use serde_json::json;
+use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 
 const PASSWORD: &str = "correct horse";
@@ -220,5 +222,28 @@ async fn reauthentication_changes_neither_the_principal_nor_the_mechanism() -> R
     let other = world.service_account(&bob).token.unwrap();
     assert_eq!(kafka.authenticate(&other).await?.0, LOGIN_FAILED);
     assert!(!is_served(&mut kafka).await);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reauthentication_accepts_a_rotated_static_token() -> Result<()> {
+    let world = World::get().await;
+    let name = world.unique("rotated");
+    let [old, new] = ["old", "new"].map(|age| format!("pst_{name}-{age}-0123456789abcdef"));
+    let hashes = [&old, &new].map(|token| {
+        let digest = Sha256::digest(token);
+        let hash: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+        json!({"sha256": hash})
+    });
+
+    let grant = json!({"tokens": hashes, "topics": ["unrelated"], "allow": ["read"]});
+    let operation = format!("PUT /admin/grants/{name}");
+    world.admin.call(1, &operation, &grant).await?;
+    let is_known = |all: &Answer| all.json().get(&name).is_some();
+    world.admin.everywhere("/admin/grants", is_known).await?;
+
+    let mut kafka = world.admin.with_token(Some(old)).connect(1).await?;
+    assert_eq!(kafka.authenticate(&new).await?.0, 0);
+    assert!(is_served(&mut kafka).await);
     Ok(())
 }
