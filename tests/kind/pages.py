@@ -80,7 +80,6 @@ LONG = [
     Step(f"{CHART}#Pubsub Helm chart", after=f"{ORDERS}; {PUBLISH}"),
     Step(f"{KUBERNETES}#Upgrade", after="settled"),
     Step("helm rollback", after="settled"),
-    Step(f"{KUBERNETES}#Cluster secret 2", after="shows sh.helm.release.v1.pubsub.v1"),
     Step(f"{KUBERNETES}#Replace a volume", after=f"healthy; {READ}"),
     Step(f"{BACKUP}#Copying volumes", after=f"settled; healthy; {READ}"),
     Step(f"{ACCESS}#Enable authentication", before="grep() { command grep \"$@\" || [ $? = 1 ]; }", after="settled"),

@@ -678,7 +678,11 @@ fn pods_set_only_variables_that_their_program_reads() {
             // `PUBSUB_LOG` is read when logging starts, before the configuration is parsed.
             // `BROKER_API` is read by the CLI in the same pod, and `SQLITE_TMPDIR` by SQLite.
             let others = ["PUBSUB_LOG", "BROKER_API", "SQLITE_TMPDIR"];
-            let unknown = set.filter(|set| !others.contains(set) && !known.contains(*set));
+            let variables = pod["containers"][0]["env"].to_string();
+            let unknown = set
+                .filter(|set| !others.contains(set) && !known.contains(*set))
+                // Kubernetes reads those that another variable refers to.
+                .filter(|set| !variables.contains(&format!("$({set})")));
             complaints.extend(unknown.map(|set| format!("{name}: {object}: {set}")));
         }
     }

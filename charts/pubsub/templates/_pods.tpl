@@ -51,10 +51,23 @@ dnsConfig:
   options: [{name: ndots, value: "1"}, {name: timeout, value: "1"}, {name: attempts, value: "3"}]
 {{- end -}}
 
-{{/* Signs requests to other processes, and lets programs in these pods do everything. */}}
+{{/* Gives the variable cluster-secret its generated value. Without auth.existingSecret, pubsub.secretEnv needs this. */}}
+{{- define "pubsub.secretEnvFrom" -}}
+envFrom:
+  - secretRef: {name: {{ include "pubsub.clusterSecret" . }}}
+{{- end -}}
+
+{{/* Signs requests to other processes, and lets programs in these pods do everything.
+A rollback resets the generated value. A rotation therefore writes a key that Helm does not own, which takes precedence. */}}
 {{- define "pubsub.secretEnv" -}}
+{{- if .Values.auth.existingSecret -}}
 - name: PUBSUB_CLUSTER_SECRET
   valueFrom: {secretKeyRef: {name: {{ include "pubsub.clusterSecret" . }}, key: cluster-secret}}
+{{- else -}}
+- name: cluster-secret
+  valueFrom: {secretKeyRef: {name: {{ include "pubsub.clusterSecret" . }}, key: cluster-secret-rotated, optional: true}}
+- {name: PUBSUB_CLUSTER_SECRET, value: $(cluster-secret)}
+{{- end }}
 {{- if .Values.tls.only }}
 - {name: PUBSUB_TLS_ONLY, value: "true"}
 {{- end }}

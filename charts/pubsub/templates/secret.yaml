@@ -5,8 +5,9 @@
 {{- if not (include "pubsub.clusterAnswers" .) -}}
 {{- fail (printf "auth.existingSecret is empty, and Helm cannot look up the existing secret (helm template, Argo CD, a dry run without --dry-run=server): each rendering would generate a new one, and brokers with different secrets reject each other. If the secret does not exist yet, create it with kubectl -n %s create secret generic %s --from-literal=cluster-secret=\"$(openssl rand -hex 24)\" and set auth.existingSecret=%s" .Release.Namespace $name $name) -}}
 {{- end -}}
-{{- /* Not a hook, although a rollback then restores an earlier value: `--no-hooks` would leave the pods without a secret. Nor can later
-revisions omit the value, because Helm would delete it, or the Secret, because Helm 3 could not roll back past them. */ -}}
+{{- $keys := default (dict) $known.data -}}
+{{- /* Not a hook, because `--no-hooks` would leave the pods without a secret. A rollback therefore restores an earlier value, which
+the pods ignore after a rotation (see pubsub.secretEnv). The next upgrade corrects it. */ -}}
 # Brokers and discovery sign requests to each other with it. Made once: half a cluster with another one would be refused.
 apiVersion: v1
 kind: Secret
@@ -17,9 +18,5 @@ metadata:
   annotations: {{- include "pubsub.keep" . | nindent 4 }}
 type: Opaque
 data:
-  {{- if and $known (index (default (dict) $known.data) "cluster-secret") }}
-  cluster-secret: {{ index $known.data "cluster-secret" }}
-  {{- else }}
-  cluster-secret: {{ randAlphaNum 48 | b64enc }}
-  {{- end }}
+  cluster-secret: {{ coalesce (get $keys "cluster-secret-rotated") (get $keys "cluster-secret") (randAlphaNum 48 | b64enc) }}
 {{- end }}

@@ -113,8 +113,10 @@ impl Release {
             .get("secret/pubsub-cluster")
             .await
             .expect("the chart makes a secret");
-        let text = secret["data"]["cluster-secret"]
+        let keys = &secret["data"];
+        let text = keys["cluster-secret-rotated"]
             .as_str()
+            .or(keys["cluster-secret"].as_str())
             .expect("it has this key");
         let text = String::from_utf8(STANDARD.decode(text).expect("as Kubernetes has it"))
             .expect("a text");
@@ -193,6 +195,23 @@ impl Release {
             .run()
             .await
             .map(drop)
+    }
+
+    /// Rolls the release back to its previous revision, and waits until the rollout is complete.
+    ///
+    /// # Panics
+    /// When the rollback fails.
+    pub async fn roll_back(&self) {
+        let namespace = &self.namespace;
+        Call::of("helm", ["-n", &namespace.name, "rollback", "pubsub"])
+            .within(ROLL_DEADLINE)
+            .run()
+            .await
+            .expect("helm rolls the release back");
+        namespace
+            .rolled_out("statefulset/pubsub-broker", ROLL_DEADLINE)
+            .await;
+        self.wait_ready().await;
     }
 
     /// Scales the release to `brokers` brokers. Brokers to be removed are drained first, as the

@@ -367,6 +367,9 @@ async fn the_clusters_secret_and_the_certificate_change_under_load_without_a_fai
     documented(&release.namespace, "new=$(openssl rand -hex 24)").await;
     load.progress(100).await;
     release.show_ticket().await;
+    // The previous revision has the retired secret, and no TLS, so this restarts every broker.
+    release.roll_back().await;
+    release.upgrade(&["--set", "tls.enabled=true"]).await;
     let CertifiedKey { cert, signing_key } =
         generate_simple_self_signed([release.host().to_owned()]).unwrap();
     let files =

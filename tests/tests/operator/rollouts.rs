@@ -198,22 +198,21 @@ async fn a_rollback_keeps_a_cluster_secret_that_was_rotated_as_documented() {
             "--set=crds.install=false",
         ];
         release.helm(&generating).await.unwrap();
-        let secret = async || {
+        let key = async |name: &str| {
             let found = release.get("secret/pubsub-cluster").await.unwrap();
-            found["data"]["cluster-secret"].clone()
+            found["data"][name].clone()
         };
-        assert!(secret().await.is_string(), "generated without hooks");
+        let generated = key("cluster-secret").await;
+        assert!(generated.is_string(), "generated without hooks");
 
-        let rotate = r#"patch secret pubsub-cluster -p {"data":{"cluster-secret":"bmV3"}}"#;
+        let rotate = r#"patch secret pubsub-cluster -p {"data":{"cluster-secret-rotated":"bmV3"}}"#;
         release.kubectl(rotate).await.unwrap();
         release.helm(&generating).await.unwrap();
-        let forget = "delete secret -l owner=helm,name=pubsub,status=superseded";
-        release.kubectl(forget).await.unwrap();
-        release.helm(&generating).await.unwrap();
 
-        let retired = release.helm(&["rollback", "pubsub", "2"]).await;
-        assert!(retired.is_err(), "{tool:?}");
-        release.helm(&["rollback", "pubsub", "3"]).await.unwrap();
-        assert_eq!(secret().await, "bmV3", "{tool:?}");
+        release.helm(&["rollback", "pubsub", "2"]).await.unwrap();
+        assert_eq!(key("cluster-secret-rotated").await, "bmV3", "{tool:?}");
+
+        release.helm(&generating).await.unwrap();
+        assert_eq!(key("cluster-secret").await, "bmV3", "{tool:?}");
     }
 }

@@ -28,6 +28,9 @@ spec:
           image: {{ include "pubsub.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [/pubsub-operator, run]
+          {{- if not .Values.auth.existingSecret }}
+          {{- include "pubsub.secretEnvFrom" . | nindent 10 }}
+          {{- end }}
           env: {{- include "pubsub.env" (dict "root" . "component" "operator" "own" (include "pubsub.operatorEnv" .)) | nindent 12 }}
           ports:
             - {name: metrics, containerPort: 8090}
