@@ -247,11 +247,6 @@ pub fn mirrored(values: &BTreeMap<String, String>) -> Result<TopicConfig, String
             edits.insert(name.to_owned(), Edit::Set(value.clone()));
         }
     }
-    // A higher limit does not matter until a record exceeds Pubsub's.
-    if number(values, MESSAGE_BYTES).is_some_and(|bytes| bytes > KAFKA_MESSAGE_BYTES_MAX) {
-        let most = Edit::Set(KAFKA_MESSAGE_BYTES_MAX.to_string());
-        edits.insert(MESSAGE_BYTES.to_owned(), most);
-    }
 
     let blank = TopicConfig {
         partitioner: Partitioner::Murmur2,
