@@ -4,6 +4,7 @@
 pub(crate) mod admin;
 pub(crate) mod authorization;
 pub(crate) mod backup;
+pub(crate) mod concurrency;
 pub(crate) mod console;
 mod contact;
 pub(crate) mod context;

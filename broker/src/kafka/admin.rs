@@ -8,10 +8,10 @@ mod records;
 
 use super::{Begun, Conversation, millis, now};
 use crate::service::Service;
+use crate::service::concurrency::concurrently;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::topics::Topic;
-use futures::StreamExt;
 use futures::future::BoxFuture;
 use pubsub_core::control::image::{Image, PartitionEntry};
 use pubsub_core::ids::BrokerId;
@@ -120,10 +120,10 @@ impl Admin {
                 };
                 (index, outcome.await)
             });
-            let outcomes = concurrently(changes).await;
+            let outcomes = concurrently(AT_ONCE, changes).await;
             (name, outcomes)
         });
-        concurrently(changes).await
+        concurrently(AT_ONCE, changes).await
     }
 
     async fn topic(&self, name: &str, action: &str) -> Result<Topic, Refused> {
@@ -140,12 +140,6 @@ impl Admin {
             .await?
             .1)
     }
-}
-
-/// Runs up to `AT_ONCE` futures concurrently, and returns their results in order. Each future is
-/// created only when it is about to run.
-async fn concurrently<F: Future>(all: impl Iterator<Item = F>) -> Vec<F::Output> {
-    futures::stream::iter(all).buffered(AT_ONCE).collect().await
 }
 
 fn partition(topic: &Topic, index: i32) -> Option<(u32, &PartitionEntry)> {

@@ -1,6 +1,7 @@
 //! Deleting the oldest records of partitions on request.
 
 use crate::service::Service;
+use crate::service::concurrency::concurrently;
 use crate::service::context::Context;
 use crate::service::error::{
     ServiceError, ServiceResult, append, past_the_end, refusal, unavailable,
@@ -182,12 +183,14 @@ impl Service {
         let task = tokio::spawn(async move {
             let service = &service;
             let topic = &topic;
-            let purges = futures::stream::iter(partitions).map(|(partition, before)| async move {
-                service
-                    .purge_at_leader(topic.partition(partition)?, before, deadline)
-                    .await
-            });
-            let results: Vec<_> = purges.buffered(PARTITIONS_AT_ONCE).collect().await;
+            let purges = partitions
+                .into_iter()
+                .map(|(partition, before)| async move {
+                    service
+                        .purge_at_leader(topic.partition(partition)?, before, deadline)
+                        .await
+                });
+            let results = concurrently(PARTITIONS_AT_ONCE, purges).await;
             // Write one audit line for the partitions that were purged, and one for those that
             // failed.
             if results.iter().any(Result::is_ok) {

@@ -1,7 +1,8 @@
 //! Handles Kafka's CreatePartitions request, which adds partitions to existing topics.
 
-use super::{Admin, broker_ids, concurrently, refused};
+use super::{AT_ONCE, Admin, broker_ids, refused};
 use crate::kafka::{Begun, Conversation, deferred};
+use crate::service::concurrency::concurrently;
 use pubsub_core::control::Extras;
 use pubsub_core::kafka::Code;
 use pubsub_core::kafka::cluster::{CreatePartitions, NewPartitions, Outcome};
@@ -23,7 +24,7 @@ impl Conversation {
                 let outcome = admin.add_partitions(&name, wanted, validate_only).await;
                 (name, outcome)
             });
-            let all = concurrently(changes).await;
+            let all = concurrently(AT_ONCE, changes).await;
             CreatePartitions::respond(&mut to, &all);
             to
         }))

@@ -1,7 +1,8 @@
 //! Handles Kafka's `DeleteRecords` request, which deletes the oldest records of partitions.
 
-use super::{Admin, concurrently};
+use super::{AT_ONCE, Admin};
 use crate::kafka::{Begun, Conversation, deferred, topic_code};
+use crate::service::concurrency::concurrently;
 use crate::service::error::ServiceError;
 use pubsub_core::ids::Offset;
 use pubsub_core::kafka::Code;
@@ -15,7 +16,8 @@ impl Conversation {
         let DeleteRecords { topics, timeout_ms } = DeleteRecords::read(request)?;
         let admin = self.admin(timeout_ms);
         Ok(deferred(async move {
-            let all = concurrently(topics.into_iter().map(|topic| admin.purge(topic))).await;
+            let purges = topics.into_iter().map(|topic| admin.purge(topic));
+            let all = concurrently(AT_ONCE, purges).await;
             DeleteRecords::respond(&mut to, &all);
             to
         }))

@@ -3,8 +3,8 @@
 use super::super::{Begun, Conversation, deferred, topic_code};
 use super::{member, member_code, outcome};
 use crate::service::Service;
+use crate::service::concurrency::concurrently;
 use crate::service::context::Context;
-use futures::future::join_all;
 use pubsub_core::group::GroupDescription;
 use pubsub_core::kafka::Code;
 use pubsub_core::kafka::codec::{Reader, Writer};
@@ -55,15 +55,10 @@ impl Conversation {
         let (wanted, stable) = offsets::fetch(request, v)?;
         let (service, cx) = self.caller();
         Ok(deferred(async move {
-            let mut all = Vec::new();
-            let mut wanted = wanted.into_iter();
-            while wanted.len() > 0 {
-                let some = wanted
-                    .by_ref()
-                    .take(LOOKUPS_MAX)
-                    .map(|asked| positions(&service, &cx, asked, stable));
-                all.extend(join_all(some).await);
-            }
+            let lookups = wanted
+                .into_iter()
+                .map(|asked| positions(&service, &cx, asked, stable));
+            let all = concurrently(LOOKUPS_MAX, lookups).await;
             offsets::positions(&mut to, v, &all);
             to
         }))

@@ -3,10 +3,10 @@
 use crate::kafka::groups::offsets::{flat, with_codes};
 use crate::kafka::{Begun, Conversation, deferred, topic_code};
 use crate::service::Service;
+use crate::service::concurrency::concurrently;
 use crate::service::context::Context;
 use crate::service::error::ServiceError;
 use crate::service::members::whole_names;
-use futures::future::join_all;
 use pubsub_core::kafka::Code;
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::groups::describe::names;
@@ -58,15 +58,13 @@ impl Conversation {
         let ids = names(request)?;
         let (service, cx) = self.caller();
         Ok(deferred(async move {
-            let mut results = Vec::new();
-            for some in ids.chunks(LOOKUPS_MAX) {
-                results.extend(join_all(some.iter().map(|id| describe(&service, &cx, id))).await);
-            }
-            admin::described(
-                &mut to,
-                &Vec::from_iter(ids.into_iter().zip(results)),
-                crate::clock::wall_ms(),
-            );
+            let (service, cx) = (&service, &cx);
+            let lookups = ids.into_iter().map(|id| async move {
+                let result = describe(service, cx, &id).await;
+                (id, result)
+            });
+            let all = concurrently(LOOKUPS_MAX, lookups).await;
+            admin::described(&mut to, &all, crate::clock::wall_ms());
             to
         }))
     }

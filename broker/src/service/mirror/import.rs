@@ -4,14 +4,14 @@ use super::{
     COMMIT_WAIT, ITEMS_AT_ONCE, PEER_WAIT, admit_change, invalid, leader_view, no_leader, outcome,
 };
 use crate::service::Service;
+use crate::service::concurrency::concurrently;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, append as append_error, internal};
 use bytes::Bytes;
-use futures::StreamExt;
 use pubsub_core::backup::batches_to_import;
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::{Offset, TopicPartition};
-use pubsub_core::mirror::wire::{Extension, Import, Imported, Outcome, unframe};
+use pubsub_core::mirror::wire::{Extension, Import, Imported, unframe};
 use pubsub_core::partition::AppendError;
 use pubsub_core::peer::Request;
 use std::time::Duration;
@@ -31,23 +31,13 @@ pub(crate) async fn import(
         .ok_or_else(|| invalid("the body is not an import of `pubsub mirror`"))?;
     admit_change(service, cx, parts.len()).await?;
 
-    let mut imports = Vec::with_capacity(parts.len());
-    for (part, batches) in parts {
-        imports.push(import_part(service, cx, part, batches));
-    }
-    let ends = futures::stream::iter(imports).buffered(ITEMS_AT_ONCE);
+    let imports = parts
+        .into_iter()
+        .map(|(part, batches)| extend_at_leader(service, cx, part, batches));
+    let ends = concurrently(ITEMS_AT_ONCE, imports).await;
     Ok(Imported {
-        ends: ends.collect().await,
+        ends: ends.into_iter().map(outcome).collect(),
     })
-}
-
-async fn import_part(
-    service: &Service,
-    cx: &Context,
-    part: Import,
-    batches: Bytes,
-) -> Outcome<Offset> {
-    outcome(extend_at_leader(service, cx, part, batches).await)
 }
 
 async fn extend_at_leader(

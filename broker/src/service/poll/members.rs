@@ -2,11 +2,11 @@
 //! for each topic, so these operations repeat the request for a single topic.
 
 use crate::service::Service;
+use crate::service::concurrency::concurrently;
 use crate::service::context::Context;
 use crate::service::coordinator::{Identity, coordinator_deadline, instance};
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::topics::Topic;
-use futures::StreamExt;
 use pubsub_core::feature::Feature;
 use pubsub_core::group::{JoinTopic, Joined, Reader, requests};
 use pubsub_core::limits::GROUP_SESSION_MS;
@@ -18,7 +18,7 @@ use pubsub_core::wire::selected::{
 use tokio::time::Instant;
 
 /// How many requests to coordinators or replicas one operation has in flight.
-const IN_FLIGHT_MAX: usize = 64;
+pub(super) const IN_FLIGHT_MAX: usize = 64;
 
 /// Joins a group in every matching topic, or renews the memberships that exist.
 pub(crate) async fn subscribe(
@@ -48,7 +48,7 @@ pub(crate) async fn subscribe(
     for topic in &topics {
         joins.push(join(service, cx, &who, topic, anew, until));
     }
-    let replies = concurrently(joins).await;
+    let replies = concurrently(IN_FLIGHT_MAX, joins).await;
 
     let mut subscribed = SubscribedTopics::default();
     subscribed.session_timeout_ms = GROUP_SESSION_MS;
@@ -90,7 +90,7 @@ pub(crate) async fn unsubscribe(
         );
         leaves.push(service.group(leave, until));
     }
-    for reply in concurrently(leaves).await {
+    for reply in concurrently(IN_FLIGHT_MAX, leaves).await {
         reply?;
     }
 
@@ -139,12 +139,4 @@ pub(super) fn concerns_all_topics(error: &ServiceError) -> bool {
                 | ProblemCode::TopicNotFound
         ),
     }
-}
-
-/// Runs requests with bounded concurrency, and returns their results in the same order.
-pub(super) async fn concurrently<F: Future>(requests: Vec<F>) -> Vec<F::Output> {
-    futures::stream::iter(requests)
-        .buffered(IN_FLIGHT_MAX)
-        .collect()
-        .await
 }

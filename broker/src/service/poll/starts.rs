@@ -1,7 +1,8 @@
 //! Determines which partitions a poll of several topics reads, and where it starts in each.
 
-use super::members::{concerns_all_topics, concurrently, join};
+use super::members::{IN_FLIGHT_MAX, concerns_all_topics, join};
 use crate::service::Service;
+use crate::service::concurrency::concurrently;
 use crate::service::context::Context;
 use crate::service::coordinator::Identity;
 use crate::service::error::{ServiceError, ServiceResult};
@@ -165,7 +166,7 @@ impl SelectedReader<'_> {
             for &topic in &topics {
                 joins.push(join(self.service, self.cx, who, topic, false, until));
             }
-            let joined = concurrently(joins).await;
+            let joined = concurrently(IN_FLIGHT_MAX, joins).await;
 
             for (topic, reply) in topics.into_iter().zip(joined) {
                 match reply {
@@ -190,7 +191,7 @@ impl SelectedReader<'_> {
         for one in unstarted {
             lookups.push(self.find_start(one, until));
         }
-        let found = concurrently(lookups).await;
+        let found = concurrently(IN_FLIGHT_MAX, lookups).await;
 
         let until = Instant::now() + STEP_TIME_MAX;
         let mut commits = Vec::new();
@@ -200,7 +201,7 @@ impl SelectedReader<'_> {
             let member_epoch = assignment.member_epochs.get(&one.topic.id).copied();
             commits.push(self.commit_start(one, offset, member_epoch, until));
         }
-        let started = concurrently(commits).await;
+        let started = concurrently(IN_FLIGHT_MAX, commits).await;
 
         for (one, result) in unstarted.iter().zip(started) {
             match result {

@@ -3,6 +3,7 @@
 
 use super::Follower;
 use super::lanes::Lane;
+use crate::service::concurrency::concurrently;
 use crate::service::error::{ServiceResult, topic_not_found};
 use crate::service::poll::{COORDINATOR_WAIT, STANDBY_PAUSE};
 use crate::service::topics::Topic;
@@ -36,11 +37,11 @@ impl Follower {
         // Send the request even if the session seems to have expired. Only the coordinator knows
         // whether the membership ended.
         let until = self.session_ends.max(asked + COORDINATOR_WAIT);
-        let mut responses = Vec::with_capacity(requests.len());
-        for requests in requests.chunks(JOINS_AT_ONCE) {
-            let ask = |(lane, held): &(usize, Option<Held>)| self.ask(*lane, held.clone(), until);
-            responses.extend(join_all(requests.iter().map(ask)).await);
+        let mut joins = Vec::with_capacity(requests.len());
+        for (lane, held) in &requests {
+            joins.push(self.ask(*lane, held.clone(), until));
         }
+        let responses = concurrently(JOINS_AT_ONCE, joins).await;
 
         let mut changes = Vec::new();
         let mut is_standby = self.lanes.len() == 1;
