@@ -26,7 +26,7 @@ use pubsub_core::ids::{
 };
 use pubsub_core::isolation::Isolation;
 use pubsub_core::memory::READ_BYTES;
-use pubsub_core::peer::{Fetch, FetchedPartition, Request};
+use pubsub_core::peer::{Fetch, FetchPartition, FetchedPartition, Request};
 use pubsub_core::record::{Batch, HEADER_BYTES};
 use pubsub_core::wire::client::partition_of_key;
 use pubsub_core::wire::moment::time_meant;
@@ -236,6 +236,32 @@ impl Service {
         let is_trimmed = view.is_some_and(|view| view.borrow().log_start > offset);
 
         (is_same_leader && !is_trimmed).then_some(page)
+    }
+
+    /// Waits until the last stable offset of a partition at `leader` exceeds its `from`. May return
+    /// before that and before `wait` has passed, for example if the leader changes or fails.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, because it changes nothing.
+    pub(in crate::service) async fn await_stable(
+        &self,
+        leader: BrokerId,
+        partitions: Vec<FetchPartition>,
+        wait: Duration,
+    ) {
+        // Round up, so that the caller's deadline has passed when the response arrives.
+        let wait_ms = wait.min(rotation::SLICE).as_micros().div_ceil(1_000);
+        let fetch = Fetch {
+            partitions,
+            records_max: 0,
+            bytes_max: 0,
+            wait_ms: u64::try_from(wait_ms).unwrap_or(u64::MAX),
+            newest: false,
+            exact: true,
+            isolation: Isolation::ReadCommitted,
+            waits_at_follower: false,
+        };
+        self.fetch_at(leader, fetch, Patience::default()).await;
     }
 
     /// Reads from the replicas on the broker `replica`.

@@ -7,6 +7,8 @@ use crate::service::error::{ServiceResult, internal, topic_not_found, unavailabl
 use crate::service::memory::{Lease, no_memory};
 use crate::service::topics::Topic;
 use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use pubsub_core::control::image::Image;
 use pubsub_core::group::redrive::with_backup_marks;
 use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
@@ -14,20 +16,22 @@ use pubsub_core::limits::POLL_BYTES_MAX;
 use pubsub_core::mirror::Mode;
 use pubsub_core::mirror::wire::{Export, Exported, Outcome, Position, WAIT_MS_MAX, frame, unframe};
 use pubsub_core::partition::ReplicaView;
-use pubsub_core::peer::Request;
+use pubsub_core::peer::{FetchPartition, Request};
 use pubsub_core::quota::Rate;
 use pubsub_core::record::{Batch, BatchError};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often an export that has found nothing asks the leaders again.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The minimum time between the starts of two waits of one export. A wait ends at once if a leader
+/// is stopping, or has records that the export may not read, which must not cause a busy loop.
+const WAIT_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// One partition's offsets and batches.
 type Page = (Outcome<Exported>, Bytes);
 
 /// Returns the encoded pages of the requested partitions, as soon as one has something to copy.
+/// Records, markers and gaps end the wait. A new log start alone is reported when the wait is over.
 pub(crate) async fn export(
     service: &Service,
     cx: &Context,
@@ -43,6 +47,7 @@ pub(crate) async fn export(
     admit(service, positions.len()).await?;
 
     let deadline = Instant::now() + Duration::from_millis(request.wait_ms.min(WAIT_MS_MAX));
+    let mut next_wait = Instant::now();
     loop {
         let (lease, pages) = read_once(service, cx, request, deadline).await?;
         let has_news = positions
@@ -59,8 +64,39 @@ pub(crate) async fn export(
         }
 
         drop(lease);
-        tokio::time::sleep_until(deadline.min(Instant::now() + POLL_INTERVAL)).await;
+        tokio::time::sleep_until(deadline.min(next_wait)).await;
+        next_wait = Instant::now() + WAIT_INTERVAL_MIN;
+        await_any_leader(service, positions, deadline).await?;
     }
+}
+
+/// Waits until one of the leaders may have something to copy. Failures only end the wait, because
+/// the next read reports them.
+async fn await_any_leader(
+    service: &Service,
+    positions: &[Position],
+    deadline: Instant,
+) -> ServiceResult<()> {
+    let image = service.image().await?;
+    let mut by_leader = BTreeMap::<BrokerId, Vec<FetchPartition>>::new();
+    for position in positions {
+        let Ok((_, partition, leader)) = locate(&image, position) else {
+            return Ok(());
+        };
+        by_leader.entry(leader).or_default().push(FetchPartition {
+            partition,
+            from: position.from,
+            bytes_max: 0,
+        });
+    }
+
+    let wait = deadline.saturating_duration_since(Instant::now());
+    let mut waits = FuturesUnordered::new();
+    for (leader, partitions) in by_leader {
+        waits.push(service.await_stable(leader, partitions, wait));
+    }
+    waits.next().await;
+    Ok(())
 }
 
 /// Asks the leaders one after the other, so that together they stay within the limit.
