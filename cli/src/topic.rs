@@ -18,12 +18,12 @@ use pubsub_client::transport::{Request, segment};
 use pubsub_core::amount;
 use pubsub_core::ids::{BrokerId, TopicName};
 use pubsub_core::limits::{PARTITIONS_MAX, REPLICATION_FACTOR_MAX};
-use pubsub_core::mirror::{Mode, Status};
+use pubsub_core::mirror::Mode;
+use pubsub_core::mirror::described::DescribedTopic;
 use pubsub_core::record::Compression;
 use pubsub_core::wire::admin::{
     PartitionDescription, TopicCreation, TopicDescription, TopicList, TopicPatch,
 };
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::io::{BufRead, IsTerminal, Write};
 use std::time::Duration;
@@ -305,11 +305,7 @@ pub(crate) async fn run(command: TopicCommand) -> Result<(), Failure> {
         } => {
             let client = connection.client(RETRY_DEADLINE).await?;
             let request = Request::get(format!("/admin/topics/{}", segment(&checked(&name)?)));
-            let response = client.transport().send(request).await?;
-            let described = Described {
-                topic: response.json()?,
-                mirroring: response.json()?,
-            };
+            let described: DescribedTopic = client.transport().json(request).await?;
             output.print(&described, describe_with_mode);
             Ok(())
         }
@@ -503,28 +499,11 @@ fn list_table(topics: &TopicList) -> String {
     rows.to_string()
 }
 
-/// The parts are parsed separately, because serde cannot flatten a map with numeric keys.
-#[derive(Serialize)]
-struct Described {
-    #[serde(flatten)]
-    topic: TopicDescription,
-    #[serde(flatten)]
-    mirroring: Mirroring,
-}
-
-/// A topic's mode, if it was ever frozen or a mirror.
-#[derive(Serialize, Deserialize)]
-struct Mirroring {
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    mirror: Option<Status>,
-}
-
-fn describe_with_mode(described: &Described) -> String {
+fn describe_with_mode(described: &DescribedTopic) -> String {
     let text = describe(&described.topic);
-    let status = described.mirroring.mirror.as_ref();
-    match status.map(|status| status.mode) {
-        None | Some(Mode::Writable) => text,
-        Some(mode) => format!(
+    match described.mode() {
+        Mode::Writable => text,
+        mode => format!(
             "{text}\n\nThe topic is read-only (mode: {}). See `pubsub mirror status`.",
             mode.as_str()
         ),

@@ -5,6 +5,7 @@
 //! in each write, so that the writes of earlier workers are rejected.
 
 pub mod delayed;
+pub mod described;
 pub mod wire;
 
 use serde::{Deserialize, Serialize};

@@ -18,13 +18,12 @@ use futures::StreamExt;
 use pubsub_client::Client;
 use pubsub_client::admin::Guard;
 use pubsub_client::transport::{CallError, Request, segment};
-use pubsub_core::mirror::{Mode, Status};
+use pubsub_core::mirror::Mode;
+use pubsub_core::mirror::described::{DescribedTopic, DescribedTopics};
 use pubsub_core::wire::admin::{
-    GroupStatus, Metadata, TopicAltered, TopicCreated, TopicCreation, TopicDescription, TopicList,
-    TopicPatch,
+    GroupStatus, Metadata, TopicAltered, TopicCreated, TopicCreation, TopicDescription, TopicPatch,
 };
 use pubsub_core::wire::error::ProblemCode;
-use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -317,27 +316,8 @@ fn is_not_found(error: &CallError) -> bool {
     is(error, ProblemCode::TopicNotFound)
 }
 
-/// The field of a topic's JSON that [`TopicDescription`] lacks.
-#[derive(Deserialize)]
-struct TopicMode {
-    mirror: Option<Status>,
-}
-
-impl TopicMode {
-    fn is_read_only(&self) -> bool {
-        let mirror = self.mirror.as_ref();
-        mirror.is_some_and(|status| status.mode != Mode::Writable)
-    }
-}
-
-/// The modes in the JSON of a [`TopicList`].
-#[derive(Deserialize)]
-struct TopicModes {
-    topics: Vec<TopicMode>,
-}
-
 /// Topics and their modes, by name.
-type Topics = BTreeMap<String, (TopicDescription, TopicMode)>;
+type Topics = BTreeMap<String, DescribedTopic>;
 
 /// The task that observes topics on the brokers.
 struct Looker {
@@ -370,8 +350,8 @@ impl Looker {
         for ask in asks {
             let found = topics.get(&ask.topic);
             let _ = ask.answer.send(Ok(Observed {
-                topic: found.map(|(topic, _)| topic.clone()),
-                is_read_only: found.is_some_and(|(_, mode)| mode.is_read_only()),
+                topic: found.map(|it| it.topic.clone()),
+                is_read_only: found.is_some_and(|it| it.mode() != Mode::Writable),
                 ..(*facts).clone()
             }));
         }
@@ -393,10 +373,11 @@ impl Looker {
                 // the next request to a different broker.
                 self.client.transport().avoid(&answer.broker);
             }
-            let list: TopicList = answer.json()?;
-            let modes: TopicModes = answer.json()?;
-            let topics = list.topics.into_iter().zip(modes.topics);
-            let topics = topics.map(|(topic, mode)| (topic.name.clone(), (topic, mode)));
+            let list: DescribedTopics = answer.json()?;
+            let topics = list
+                .topics
+                .into_iter()
+                .map(|it| (it.topic.name.clone(), it));
             return Ok((facts, topics.collect()));
         }
         let mut topics = BTreeMap::new();
@@ -404,9 +385,8 @@ impl Looker {
             let request = Request::get(format!("/admin/topics/{}", segment(&ask.topic)));
             match self.client.transport().send(request).await {
                 Ok(answer) => {
-                    let topic: TopicDescription = answer.json()?;
-                    let mode: TopicMode = answer.json()?;
-                    topics.insert(topic.name.clone(), (topic, mode));
+                    let described: DescribedTopic = answer.json()?;
+                    topics.insert(described.topic.name.clone(), described);
                 }
                 Err(error) if is_not_found(&error) => {}
                 Err(error) => return Err(error),

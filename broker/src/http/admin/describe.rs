@@ -12,37 +12,14 @@ use axum::Json;
 use axum::extract::State;
 use pubsub_core::control::image::{Image, PartitionEntry};
 use pubsub_core::ids::{BrokerId, TopicName};
-use pubsub_core::mirror::Status;
+use pubsub_core::mirror::described::{DescribedTopic, DescribedTopics};
 use pubsub_core::wire::admin::{
     BrokerList, ControllerDescription, IsrOverview, Metadata, ReplicaDescription, TopicDescription,
     TopicIsr, TopicList, TopicReplicas,
 };
-use serde::Serialize;
 
 /// The maximum number of topics per page, for clients that paginate.
 const TOPICS_LISTED_MAX: usize = 1_000;
-
-/// A topic's description with its mode. The released type cannot have that field.
-#[derive(Serialize)]
-pub(crate) struct WithMode {
-    #[serde(flatten)]
-    topic: TopicDescription,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    mirror: Option<Status>,
-}
-
-impl WithMode {
-    fn of(image: &Image, topic: TopicDescription) -> Self {
-        let mirror = mirror::status(image, topic.id);
-        Self { topic, mirror }
-    }
-}
-
-/// A [`TopicList`] with the modes.
-#[derive(Serialize)]
-pub(crate) struct WithModes {
-    topics: Vec<WithMode>,
-}
 
 /// Lists topics with their placement, ISR and settings.
 #[utoipa::path(
@@ -56,7 +33,10 @@ pub(crate) struct WithModes {
     ),
     responses((status = 200, description = "Sorted by name", body = TopicList))
 )]
-pub(crate) async fn topics(State(app): State<App>, call: Call) -> ServiceResult<Json<WithModes>> {
+pub(crate) async fn topics(
+    State(app): State<App>,
+    call: Call,
+) -> ServiceResult<Json<DescribedTopics>> {
     let mut query = call.query();
     let internal = query.flag("internal");
     let prefix = query.text("prefix").unwrap_or_default().to_owned();
@@ -84,8 +64,8 @@ pub(crate) async fn topics(State(app): State<App>, call: Call) -> ServiceResult<
     if ends {
         add_ends(&app, &mut topics).await;
     }
-    let topics = topics.into_iter().map(|it| WithMode::of(&image, it));
-    Ok(Json(WithModes {
+    let topics = topics.into_iter().map(|it| with_mode(&image, it));
+    Ok(Json(DescribedTopics {
         topics: topics.collect(),
     }))
 }
@@ -103,13 +83,18 @@ pub(crate) async fn topic(
     State(app): State<App>,
     Segments(name): Segments<String>,
     call: Call,
-) -> ServiceResult<Json<WithMode>> {
+) -> ServiceResult<Json<DescribedTopic>> {
     let mut query = call.query();
     let ends = query.flag("ends");
     query.finish()?;
     let topic = app.describe_topic(&call.cx, &name, ends).await?;
     let image = app.image().await?;
-    Ok(Json(WithMode::of(&image, topic)))
+    Ok(Json(with_mode(&image, topic)))
+}
+
+fn with_mode(image: &Image, topic: TopicDescription) -> DescribedTopic {
+    let mirror = mirror::status(image, topic.id);
+    DescribedTopic { topic, mirror }
 }
 
 /// Lists a topic's replicas.
