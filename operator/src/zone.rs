@@ -6,29 +6,44 @@ use anyhow::Context;
 use k8s_openapi::api::core::v1::Node;
 use kube::{Api, ResourceExt};
 use std::path::Path;
+use std::time::Duration;
+use tracing::warn;
 
 const LABEL: &str = "topology.kubernetes.io/zone";
+/// The timeout for reading the node. The broker does not start in the meantime.
+const READ_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Writes the zone of the Kubernetes node `node` to `file`. The file is left empty if the node has
-/// no zone label.
+/// no zone label. It is on the broker's volume, so it may hold the zone of an earlier node.
 pub(crate) async fn write(node: &str, file: &Path) -> anyhow::Result<()> {
-    // Keep a zone that was already written. Init containers run again after a node reboots, when
-    // the API server may be down too. The pod is still on the same node, so the zone has not
-    // changed.
-    if std::fs::metadata(file).is_ok_and(|written| written.len() > 0) {
+    let written = std::fs::read_to_string(file).ok();
+    let zone = match read(node).await {
+        Ok(zone) => zone,
+        // Init containers run again after a node reboots, when the API server may be down too.
+        Err(error) if written.as_ref().is_some_and(|zone| !zone.is_empty()) => {
+            warn!("{error:#}: the broker keeps its previous zone");
+            return Ok(());
+        }
+        Err(error) => return Err(error),
+    };
+    if zone.is_empty() {
+        warn!("node {node} has no label {LABEL}, so replicas are placed without regard to zones");
+    }
+
+    // A broker must be able to restart while its disk is full.
+    if written.as_ref() == Some(&zone) {
         return Ok(());
     }
+    std::fs::write(file, zone).with_context(|| format!("write {}", file.display()))
+}
+
+/// Returns a node's zone, which is empty if the node has none.
+async fn read(node: &str) -> anyhow::Result<String> {
     let nodes = Api::<Node>::all(crate::kubernetes().await?);
-    let found = nodes
-        .get_metadata(node)
+    let action = || format!("read the labels of node {node}");
+    let found = tokio::time::timeout(READ_TIME_MAX, nodes.get_metadata(node))
         .await
-        .with_context(|| format!("read the labels of node {node}"))?;
-    let zone = found.labels().get(LABEL);
-    if zone.is_none() {
-        tracing::warn!(
-            "node {node} has no label {LABEL}, so replicas are placed without regard to zones"
-        );
-    }
-    std::fs::write(file, zone.map_or("", String::as_str))
-        .with_context(|| format!("write {}", file.display()))
+        .with_context(action)?
+        .with_context(action)?;
+    Ok(found.labels().get(LABEL).cloned().unwrap_or_default())
 }

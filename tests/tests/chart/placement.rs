@@ -106,6 +106,18 @@ fn only_an_init_container_may_read_the_node_and_only_if_asked_for() {
 }
 
 #[test]
+fn the_zone_reaches_the_broker_without_a_volume_that_stops_a_drain() {
+    let pod = broker_pod(&["--set", "broker.zoneFromNode=true"]);
+    let (init, broker) = (&pod["initContainers"][0], &pod["containers"][0]);
+
+    assert!(!pod["volumes"].to_string().contains("emptyDir"), "{pod}");
+    assert_eq!(init["volumeMounts"][0], broker["volumeMounts"][0]);
+    assert_eq!(init["command"][3], "--file=/data/zone");
+    let file = json!({"name": "PUBSUB_ZONE_FILE", "value": "/data/zone"});
+    assert!(broker["env"].as_array().unwrap().contains(&file));
+}
+
+#[test]
 fn the_balance_mode_reaches_the_brokers_also_as_a_yaml_boolean() {
     for (given, value) in [
         ("null", "auto"),

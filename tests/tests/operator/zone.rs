@@ -38,6 +38,8 @@ async fn the_zone_is_copied_from_the_node_and_kept_when_the_node_cannot_be_read(
         copy("plain", "zone-b"),
         copy("missing", "zone-c"),
         copy("missing", "zone-a"),
+        // The volume has moved to another node.
+        copy("plain", "zone-a"),
     ];
     server
         .kubectl(&["delete", "node", "zoned", "plain"])
@@ -45,6 +47,6 @@ async fn the_zone_is_copied_from_the_node_and_kept_when_the_node_cannot_be_read(
         .unwrap();
     assert_eq!(
         found.each_ref().map(Option::as_deref),
-        [Some("north"), Some(""), None, Some("north")]
+        [Some("north"), Some(""), None, Some("north"), Some("")]
     );
 }

@@ -50,7 +50,7 @@
 {{- $balance := kindIs "invalid" .Values.broker.balance | ternary "auto" (toString .Values.broker.balance) }}
 - {name: PUBSUB_BALANCE, value: {{ get (dict "true" "on" "false" "off") $balance | default $balance | quote }}}
 {{- if .Values.broker.zoneFromNode }}
-- {name: PUBSUB_ZONE_FILE, value: /zone/name}
+- {name: PUBSUB_ZONE_FILE, value: /data/zone}
 {{- end }}
 {{- if .Values.broker.vacuum }}
 - {name: PUBSUB_VACUUM, value: "true"}

@@ -1,27 +1,22 @@
-{{/* With broker.zoneFromNode, an init container reads the node's zone. Only that container gets a token for the API server. */}}
+{{/* With broker.zoneFromNode, an init container reads the node's zone. Only that container gets a token for the API server.
+The file is on the data volume, because an emptyDir would stop `kubectl drain`. */}}
 {{- define "pubsub.zoneInit" -}}
 initContainers:
   - name: zone
     image: {{ include "pubsub.image" . }}
     imagePullPolicy: {{ .Values.image.pullPolicy }}
-    command: [/pubsub-operator, zone, --node=$(NODE_NAME), --file=/zone/name]
+    command: [/pubsub-operator, zone, --node=$(NODE_NAME), --file=/data/zone]
     env:
       - name: NODE_NAME
         valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
     resources: {{- toYaml .Values.broker.resources | nindent 6 }}
     securityContext: {{- include "pubsub.securityContext" . | nindent 6 }}
     volumeMounts:
-      - {name: zone, mountPath: /zone}
+      - {name: data, mountPath: /data}
       - {name: zone-token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
 {{- end -}}
 
-{{- define "pubsub.zoneMount" -}}
-- {name: zone, mountPath: /zone, readOnly: true}
-{{- end -}}
-
 {{- define "pubsub.zoneVolumes" -}}
-- name: zone
-  emptyDir: {sizeLimit: 1Mi}
 - name: zone-token
   projected:
     sources:

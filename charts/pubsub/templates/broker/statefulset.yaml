@@ -124,7 +124,6 @@ spec:
             {{- if .Values.tls.enabled }}
             - {name: tls, mountPath: /tls, readOnly: true}
             {{- end }}
-            {{- if .Values.broker.zoneFromNode }}{{ include "pubsub.zoneMount" . | nindent 12 }}{{ end }}
             {{- with include "pubsub.oidcMounts" . }}{{ trim . | nindent 12 }}{{ end }}
       {{- if or .Values.broker.zoneFromNode .Values.tls.enabled (include "pubsub.oidcVolumes" .) (not .Values.persistence.enabled) }}
       volumes:
