@@ -544,6 +544,19 @@ async fn a_release_whose_only_broker_was_stopped_starts_it_again() {
 
 #[tokio::test]
 #[ignore = "needs an API server: make operator"]
+async fn an_upgrade_adds_no_voters_without_brokers_for_them() {
+    let place = TestNamespace::new("five-voters").await;
+    place.install("pubsub", "broker.replicaCount=3").await;
+
+    let refused = place.upgrade("pubsub", "broker.founders=5");
+    let said = refused.err().unwrap_or_default();
+    assert!(said.contains("can never be lowered again"), "{said}");
+    let both = "broker.founders=5,broker.replicaCount=5";
+    assert_eq!(place.upgrade("pubsub", both).err(), None);
+}
+
+#[tokio::test]
+#[ignore = "needs an API server: make operator"]
 async fn two_operators_do_not_look_after_the_same_topics() {
     let place = TestNamespace::new("shared").await;
     place.install("pubsub", "operator.watch={shared,a}").await;

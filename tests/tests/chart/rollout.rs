@@ -37,6 +37,17 @@ fn the_gate_waits_for_the_revision_that_the_operator_is_given() {
 }
 
 #[test]
+fn the_gate_has_the_operators_pod_labels_and_admits_no_connections() {
+    let objects = rendered("broker.managed=true,operator.podLabels.egress=api");
+    let spec = |kind: &str| &find(&objects, kind, "pubsub-broker-rollout").unwrap().value["spec"];
+    let (gate, policy) = (spec("Deployment"), spec("NetworkPolicy"));
+
+    assert_eq!(gate["template"]["metadata"]["labels"]["egress"], "api");
+    let closed = json!({"podSelector": gate["selector"], "policyTypes": ["Ingress"]});
+    assert_eq!(*policy, closed);
+}
+
+#[test]
 fn the_operator_leaves_a_lost_node_soon_unless_its_values_tolerate_that() {
     let seconds = |settings: &str| {
         let objects = rendered(settings);

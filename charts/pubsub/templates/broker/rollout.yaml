@@ -1,6 +1,6 @@
 {{- include "pubsub.defaults" . -}}
 {{- if .Values.broker.managed -}}
-{{- $this := dict "root" . "component" "rollout" "podLabels" dict -}}
+{{- $this := dict "root" . "component" "rollout" "podLabels" .Values.operator.podLabels -}}
 {{- $broker := include "pubsub.broker" . -}}
 # Stands in for the StatefulSet, which is not part of the release: its pod is ready while the brokers run this revision, so that
 # `helm --wait`, Argo CD and Flux wait for them. The operator adds the conditions Ready and Blocked.
@@ -50,6 +50,20 @@ spec:
             failureThreshold: 1
           resources: {{- toYaml .Values.operator.resources | nindent 12 }}
           securityContext: {{- include "pubsub.securityContext" . | nindent 12 }}
+{{- if .Values.networkPolicy.enabled }}
+---
+# Only the kubelet connects to the pod. Each request reaches the API server with the operator's account.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ $broker }}-rollout
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "pubsub.labels" $this | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels: {{- include "pubsub.selector" $this | nindent 6 }}
+  policyTypes: [Ingress]
+{{- end }}
 {{- end }}
 
 {{/* Identifies the brokers' StatefulSet as the values specify it. Unlike Helm's revision, it also exists under `helm template`. */}}
