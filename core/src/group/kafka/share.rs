@@ -107,6 +107,17 @@ pub fn all_topics() -> Selector {
     "*".parse().expect("a valid pattern")
 }
 
+/// Returns whether Kafka's admin tools could store the same defaults for a selector.
+pub fn is_configuration(selector: &Selector, defaults: &SettingsChange) -> bool {
+    let known_to_kafka = SettingsChange {
+        begin: defaults.begin.clone(),
+        ack_wait_ms: defaults.ack_wait_ms,
+        max_attempts: defaults.max_attempts,
+        ..SettingsChange::default()
+    };
+    *selector == all_topics() && *defaults == known_to_kafka
+}
+
 /// Returns a group's Kafka configuration, given its stored selectors.
 pub fn configuration(selectors: Vec<(Selector, SettingsChange)>) -> SettingsChange {
     let all = all_topics();

@@ -202,6 +202,18 @@ fn groups() -> Vec<Row> {
             Need::Grants(&[PUBLISH, READ, MANAGE], MANAGE),
         )
         .body(r#"{"topic": "{topic}", "max_attempts": 1}"#),
+        // A restore stores a share group's settings, and a pattern that has no settings.
+        http(
+            "PATCH /groups/{group}",
+            Need::Grants(&[PUBLISH, READ, MANAGE], READ | MANAGE),
+        )
+        .body(r#"{"topic": "*", "defaults_only": true, "max_attempts": 1}"#)
+        .with_queue(),
+        http(
+            "PATCH /groups/{group}",
+            Need::Grants(&[NONE], READ | MANAGE),
+        )
+        .body(r#"{"topic": "*", "defaults_only": true}"#),
         http("POST /groups/{group}/reset", CHANGE_OFFSETS)
             .body(r#"{"topic": "{topic}", "to": "latest"}"#),
         http("POST /groups/{group}/reset", CHANGE_OFFSETS).body(r#"{"to": "latest"}"#),

@@ -258,6 +258,45 @@ async fn after_a_restore_revoking_a_grant_still_stops_dead_letters() {
     );
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_team_restores_the_share_group_settings_and_patterns_of_its_groups() {
+    const CONFIGURE: &str = "PATCH /groups/shop-workers";
+    let (source, target) = tokio::join!(cluster(), cluster());
+    let topic = json!({"name": "shop", "partitions": 1});
+    call(&source, "POST /admin/topics?wait=ready", topic).await;
+    // The selectors are those that `kafka-configs` and a poll of a pattern store.
+    for settings in [
+        json!({"topic": "shop", "max_attempts": 4}),
+        json!({"topic": "*", "defaults_only": true, "from": "earliest", "max_attempts": 3, "ack_wait_ms": 9_000}),
+        json!({"topic": "s*", "defaults_only": true}),
+    ] {
+        call(&source, CONFIGURE, settings).await;
+    }
+
+    let dir = TempDir::new().unwrap();
+    let mut owner = String::new();
+    for (cluster, action) in [(&source, "backup"), (&target, "restore")] {
+        owner = granted(cluster, "owner", &["publish", "read", "manage"]).await;
+        done(&run(cluster, 1, &owner, (action, dir.path()), &[]).await);
+    }
+    let before = call(&source, "GET /groups/shop-workers", Value::Null).await;
+    let after = call(&target, "GET /groups/shop-workers", Value::Null).await;
+    assert_eq!(after["selectors"].as_array().unwrap().len(), 2);
+    assert_eq!(after["selectors"], before["selectors"]);
+    assert_eq!(after["work"][0]["max_attempts"], 4);
+
+    for settings in [
+        json!({"topic": "*", "max_attempts": 1}),
+        json!({"topic": "*", "defaults_only": true, "paused": true}),
+        json!({"topic": "*", "defaults_only": true, "dead_letter_topic": "shop-loot"}),
+        json!({"topic": "s*", "defaults_only": true, "max_attempts": 1}),
+        json!({"topic": "secret,s*", "defaults_only": true}),
+    ] {
+        let answer = send(&target, 1, &owner, CONFIGURE, &settings).await;
+        assert_eq!(answer.status, 403, "{settings}: {answer}");
+    }
+}
+
 /// Returns the text of all pages of an export.
 async fn export(cluster: &Cluster, via: u32, token: &str, what: &str) -> String {
     let mut text = String::new();

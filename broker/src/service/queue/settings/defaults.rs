@@ -9,7 +9,9 @@ use crate::service::patterns::refusal;
 use crate::service::queue::selected::{NO_MATCH, queue_topics, warnings_of};
 use crate::service::topics::Topic;
 use futures::future::try_join_all;
+use pubsub_core::access::{Action, What};
 use pubsub_core::describe;
+use pubsub_core::group::kafka::share::is_configuration;
 use pubsub_core::group::selectors::{Configure, Operation, Outcome, Target, is_listed};
 use pubsub_core::group::work::{Begin, DeadLetters, Settings, SettingsChange, WorkingOn};
 use pubsub_core::group::{GroupDescription, Reader, requests};
@@ -27,7 +29,7 @@ pub(super) async fn configure(
 ) -> ServiceResult<WorkStatus> {
     let selector = request.topic.parse::<Selector>();
     let selector = selector.map_err(|error| invalid("topic", &error.to_string()))?;
-    let change = authorized_change(cx, group, &selector, request)?;
+    let change = authorized_change(service, cx, group, &selector, request).await?;
 
     let topics = if request.defaults_only {
         Vec::new()
@@ -65,7 +67,8 @@ fn invalid(field: &str, msg: &str) -> ServiceError {
 }
 
 /// Validates and authorizes a request for every topic that can ever match.
-fn authorized_change(
+async fn authorized_change(
+    service: &Service,
     cx: &Context,
     group: &GroupId,
     selector: &Selector,
@@ -77,11 +80,13 @@ fn authorized_change(
         BeginAt::Latest => Begin::Ends(Vec::new()),
     });
 
-    // A pattern is checked as if it were a name. Only a grant that covers all of its matches
-    // covers that name, so the settings never reach a topic that the caller may not read.
-    for item in selector.items() {
-        cx.may_consume(item, None)?;
+    if request.defaults_only {
+        may_store(service, cx, group, selector, &change).await?;
+    } else {
+        may_read_all_matches(cx, selector)?;
+    }
 
+    for item in selector.items() {
         let mut for_item = request.clone();
         item.clone_into(&mut for_item.topic);
         let destination = change.dead_letter_topic.as_ref();
@@ -101,6 +106,42 @@ fn authorized_change(
         return Err(invalid("dead_letter_retention_ms", msg));
     }
     Ok(change)
+}
+
+/// Checks each pattern as if it were a name. Only a grant that covers all of its matches covers
+/// that name, so the settings never reach a topic that the caller may not read.
+fn may_read_all_matches(cx: &Context, selector: &Selector) -> ServiceResult<()> {
+    for item in selector.items() {
+        cx.may_consume(item, None)?;
+    }
+    Ok(())
+}
+
+/// Authorizes storing a selector without changing any queue. Consumers and Kafka's admin tools
+/// store patterns that are wider than their grants, so a restore with those grants may do so too.
+async fn may_store(
+    service: &Service,
+    cx: &Context,
+    group: &GroupId,
+    selector: &Selector,
+    defaults: &SettingsChange,
+) -> ServiceResult<()> {
+    let Err(forbidden) = may_read_all_matches(cx, selector) else {
+        return Ok(());
+    };
+    // The response shows the defaults that others have stored.
+    cx.require(Action::Read, What::Group(group.as_str()))?;
+
+    if *defaults == SettingsChange::default() {
+        for name in selector.names() {
+            cx.may_consume(name, None)?;
+        }
+        Ok(())
+    } else if is_configuration(selector, defaults) {
+        service.may_configure_queues(cx, group).await
+    } else {
+        Err(forbidden)
+    }
 }
 
 async fn target(service: &Service, topic: &Topic, from: Option<BeginAt>) -> ServiceResult<Target> {

@@ -169,7 +169,11 @@ impl Service {
     }
 
     /// Requires what changing the settings of each of the group's queues requires over HTTP.
-    async fn may_configure_queues(&self, cx: &Context, group: &GroupId) -> ServiceResult<()> {
+    pub(in crate::service::queue) async fn may_configure_queues(
+        &self,
+        cx: &Context,
+        group: &GroupId,
+    ) -> ServiceResult<()> {
         let description = self.describe_if_any(group).await?;
         let image = self.image().await?;
         for queue in &description.working_on {
