@@ -148,6 +148,8 @@ struct Restore<'a> {
     origin: Origin<'a>,
     manifest: &'a Manifest,
     missing: &'a [Missing],
+    /// The topics to restore, including those that verification has removed from `manifest`.
+    topic_names: &'a [String],
     client: Client,
 }
 
@@ -192,6 +194,7 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
         .map_err(|failure| failure.hint(PARTIAL_HINT))?;
     }
 
+    let topic_names: Vec<_> = manifest.topics.iter().map(|it| it.name.clone()).collect();
     let bytes = manifest.files().map(|file| file.bytes).sum();
     let bar = progress(
         args.quiet,
@@ -217,6 +220,7 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
             origin,
             manifest: &manifest,
             missing: &missing,
+            topic_names: &topic_names,
             client: args.connection.client(RETRY_DEADLINE).await?,
         };
         if let Some(restored) = restore.all(&mut failures).await {
@@ -225,9 +229,17 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
         "the restore is partial"
     };
 
+    let is_damaged = bucket.as_ref().is_some_and(Bucket::is_damaged);
+    let with_remedy = |failure: Failure| {
+        if is_damaged {
+            failure.hint(catalog::FULL_HINT)
+        } else {
+            failure
+        }
+    };
     let complete = Missing::check(&missing, summary);
     let Err(mut failure) = failures.into_result() else {
-        return complete;
+        return complete.map_err(with_remedy);
     };
     if let Err(partial) = complete {
         partial.report();
@@ -235,10 +247,10 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
     if !args.dry_run {
         failure = failure.hint(again);
     }
-    if !args.allow_partial && (has_faults || bucket.as_ref().is_some_and(Bucket::is_damaged)) {
+    if !args.allow_partial && (has_faults || is_damaged) {
         failure = failure.hint(PARTIAL_HINT);
     }
-    Err(failure)
+    Err(with_remedy(failure))
 }
 
 fn is_over_quota(error: &CallError) -> bool {
@@ -325,7 +337,7 @@ impl<'a> Restore<'a> {
             missing: self.missing.to_vec(),
         };
         if let Some(file) = &self.manifest.tenants {
-            let names = self.manifest.topics.iter().map(|topic| topic.name.as_str());
+            let names = self.topic_names.iter().map(String::as_str);
             let unfinished: Vec<_> = names.filter(|name| failures.has(name)).collect();
             match state::create_tenants(&admin, self.origin, file, &unfinished, failures).await {
                 Ok(count) => restored.tenants = count,

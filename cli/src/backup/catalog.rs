@@ -18,6 +18,10 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+/// The remedy for a corrupt chunk, which a backup does not notice unless its length has changed.
+pub(crate) const FULL_HINT: &str = "later backups can reuse a corrupt object. If the original cluster still runs, \
+`pubsub backup --full` takes a backup that does not depend on earlier ones";
+
 const LIST_EXAMPLES: &str = "\
 Examples:
   pubsub backups list s3://backups/prod";
@@ -222,11 +226,9 @@ async fn report(
         let checked = match (bucket.manifest(&id).await, &verifier) {
             (Ok(mut manifest), Some(verifier)) => {
                 let faults = verifier.check(&mut manifest, &bar).await?.into_result();
-                let hint =
-                    "`pubsub backup --full` takes a backup that does not depend on earlier ones";
                 faults
                     .map(|()| manifest)
-                    .map_err(|failure| failure.hint(hint))
+                    .map_err(|failure| failure.hint(FULL_HINT))
             }
             (Ok(manifest), None) => Ok(manifest),
             (Err(Unread::Missing(_)), _) => continue,

@@ -174,15 +174,18 @@ async fn missing_and_corrupt_objects_are_named_and_later_backups_do_without_them
     content[500] ^= 1;
     world.put(&chunks[1], content).await;
     for line in [
+        "backups verify URL",
         "restore URL --dry-run",
+        "restore URL --dry-run --allow-partial",
         "restore URL --topic orders --as copy",
     ] {
-        assert!(
-            failed(&world.attempt(line).await, 1).contains(&format!("{} is corrupt", chunks[1])),
-            "{line}"
-        );
+        let errors = failed(&world.attempt(line).await, 1);
+        let is_named = errors.contains(&format!("{} is corrupt", chunks[1]));
+        assert!(is_named && errors.contains("--full"), "{line}: {errors}");
     }
+    // The backups after a full one build on it, and not on the corrupt chunk.
     world.run("backup URL --full").await;
+    world.back_up().await;
     world.assert_restores("orders", 6).await;
 
     let manifest = format!("prod/backups/{id}");

@@ -1,6 +1,6 @@
 //! Tests of backups that lack something, in a bucket and in a directory.
 
-use super::{World, call, done, failed, output, proxy, records};
+use super::{World, call, done, failed, output, proxy, records, single_broker};
 use object_store::ObjectStoreExt;
 use pubsub_core::backup::cursor;
 use pubsub_core::limits::GROUP_PARTITIONS;
@@ -103,6 +103,29 @@ async fn what_is_intact_is_restored_at_its_offsets_and_the_rest_is_listed() {
     let mut topics = next["topics"].as_array().unwrap().iter();
     let orders = topics.find(|it| it["name"] == "orders").unwrap();
     assert_ne!(object(&orders["progress"]["chunks"][0]), progress);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_is_not_created_before_its_damaged_topic_is_restored() {
+    let (world, target) = tokio::join!(World::start(), single_broker());
+    let tenant = json!({"quotas": {"partitions": 9}});
+    call(&world.cluster, "PUT /admin/tenants/shop", tenant).await;
+    world.create(json!({"name": "shop.orders"})).await;
+    world.publish("shop.orders", 1, "a").await;
+    world.back_up().await;
+
+    let saved = world.run("restore URL --dry-run").await;
+    let name = &saved["topics"][0]["logs"][0]["chunks"][0]["object"];
+    let object = format!("prod/data/{}", name.as_str().unwrap());
+    world.store.delete(&object.as_str().into()).await.unwrap();
+
+    // The tenant's quotas could reject the records of the second restore.
+    for (flag, tenants) in [("", 0), (" --allow-partial", 1)] {
+        let line = format!("restore URL --brokers {}{flag}", target.url(1));
+        let restored = world.attempt(&line).await;
+        let errors = failed(&restored, 1);
+        assert_eq!(printed(&restored)["tenants"], tenants, "{errors}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
