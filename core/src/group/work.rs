@@ -3,9 +3,11 @@
 
 pub mod dead_letters;
 pub mod jobs;
+mod lookback;
 mod settings;
 pub mod warnings;
 
+pub use lookback::Lookback;
 pub use pubsub_api::work::{Condition, WaitingFor, backoff};
 pub use settings::{Begin, DeadLetters, RateLimit, Settings, SettingsChange};
 

@@ -45,6 +45,9 @@ pub struct WorkSettings {
     /// Where a group without committed offsets starts: `earliest`, or `latest` for what is published from now on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<BeginAt>,
+    /// Instead of `from`: how far back the new queues of Kafka share consumers start, such as `PT1H`. Only for the topic `*` with `defaults_only`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from_duration: Option<String>,
     /// When reading a dead-letter topic: receive only records that failed in this group (`own`, default), or those of `all` groups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dead_letters: Option<DeadLetterMode>,
@@ -89,6 +92,7 @@ impl WorkSettings {
             ordered: None,
             filter: None,
             from: None,
+            from_duration: None,
             dead_letters: None,
             paused: None,
             max_in_flight: None,
@@ -311,6 +315,7 @@ impl From<WorkStatus> for WorkSettings {
             ordered: Some(work.ordered),
             filter: Some(work.filter),
             from: Some(work.from),
+            from_duration: None,
             dead_letters: Some(work.dead_letters),
             paused: Some(work.paused),
             max_in_flight: Some(work.max_in_flight),

@@ -11,13 +11,13 @@ use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::backup::{DelayedBatch, split_cursor};
 use pubsub_core::delay::partition_of;
 use pubsub_core::group::mirrored::MirrorEdit;
-use pubsub_core::group::work::{Begin, SettingsChange};
+use pubsub_core::group::work::SettingsChange;
 use pubsub_core::group::{Reader, requests};
 use pubsub_core::ids::Offset;
 use pubsub_core::mirror::delayed;
 use pubsub_core::mirror::wire::{StateChange, StateChanges, StateEdit};
 use pubsub_core::selector::Selector;
-use pubsub_core::wire::work::{BeginAt, WorkSettings};
+use pubsub_core::wire::work::WorkSettings;
 use std::collections::BTreeMap;
 use tokio::time::Instant;
 
@@ -89,13 +89,9 @@ fn settings_change(saved: &WorkSettings) -> ServiceResult<SettingsChange> {
         name.clear();
     }
 
+    // The committed offsets are copied separately, so `latest` must not set any.
     let mut change = settings::change(&request)?;
     change.dead_letter_principal = request.dead_letter_principal;
-    // The committed offsets are copied separately, so `latest` must not set any.
-    change.begin = saved.from.map(|from| match from {
-        BeginAt::Earliest => Begin::Earliest,
-        BeginAt::Latest => Begin::Ends(Vec::new()),
-    });
     Ok(change)
 }
 

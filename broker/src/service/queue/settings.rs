@@ -14,7 +14,7 @@ use futures::future::try_join_all;
 use pubsub_core::feature::Feature;
 use pubsub_core::group::requests;
 use pubsub_core::group::work::warnings::{self, Before};
-use pubsub_core::group::work::{Begin, Condition, DeadLetters, SettingsChange};
+use pubsub_core::group::work::{Begin, Condition, DeadLetters, Lookback, SettingsChange};
 use pubsub_core::ids::{GroupId, Offset, TopicName};
 use pubsub_core::limits::{
     WORK_ACK_WAIT_MS, WORK_ATTEMPTS_MAX, WORK_CONDITION_BYTES_MAX, WORK_CONDITIONS_MAX,
@@ -34,6 +34,11 @@ pub(crate) async fn configure(
 ) -> ServiceResult<WorkStatus> {
     let configuration = async {
         cx.may_manage_group(group.as_str())?;
+        if request.from_duration.is_some() && !(request.topic == "*" && request.defaults_only) {
+            return Err(invalid_duration(
+                "this setting needs the topic * and defaults_only",
+            ));
+        }
         if Selector::is_meant(&request.topic) || request.defaults_only {
             return defaults::configure(service, cx, &group, &request).await;
         }
@@ -44,11 +49,9 @@ pub(crate) async fn configure(
             principal_to_store(cx, &group, &request, change.dead_letter_topic.as_ref())?;
         let topic = service.user_topic(cx, &request.topic).await?;
         require_levels(service, &request).await?;
-        change.begin = match request.from {
-            None => None,
-            Some(BeginAt::Earliest) => Some(Begin::Earliest),
-            Some(BeginAt::Latest) => Some(Begin::Ends(ends_of(service, &topic).await?)),
-        };
+        if request.from == Some(BeginAt::Latest) {
+            change.begin = Some(Begin::Ends(ends_of(service, &topic).await?));
+        }
 
         let retention = match request.dead_letter_retention_ms {
             Some(ms) => {
@@ -255,7 +258,7 @@ pub(in crate::service) fn change(request: &WorkSettings) -> ServiceResult<Settin
         dead_letter_topic,
         ordered: request.ordered,
         dead_letter_principal: None,
-        begin: None,
+        begin: begin(request)?,
         filter: request.filter.clone(),
         dead_letters: request.dead_letters,
         paused: request.paused,
@@ -279,4 +282,21 @@ pub(in crate::service) fn change(request: &WorkSettings) -> ServiceResult<Settin
             1..=WORK_RATE_PERIOD_MS_MAX,
         )?,
     })
+}
+
+/// Returns the requested start. `latest` has no offsets yet, because they depend on the topic.
+fn begin(request: &WorkSettings) -> ServiceResult<Option<Begin>> {
+    match (request.from, &request.from_duration) {
+        (None, None) => Ok(None),
+        (Some(BeginAt::Earliest), None) => Ok(Some(Begin::Earliest)),
+        (Some(BeginAt::Latest), None) => Ok(Some(Begin::Ends(Vec::new()))),
+        (None, Some(text)) => Lookback::parse(text)
+            .map(|lookback| Some(Begin::Lookback(Box::new(lookback))))
+            .ok_or_else(|| invalid_duration("use PnDTnHnMn.nS, such as PT1H")),
+        (Some(_), Some(_)) => Err(invalid_duration("specify either from or from_duration")),
+    }
+}
+
+fn invalid_duration(msg: &str) -> ServiceError {
+    ServiceError::field("value_error", &["body", "from_duration"], msg)
 }

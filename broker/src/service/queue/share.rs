@@ -7,14 +7,17 @@ pub(crate) mod session;
 use super::no_result;
 use super::settings::ends_of;
 use crate::service::Service;
+use crate::service::context::SYSTEM;
 use crate::service::coordinator::coordinator_deadline;
 use crate::service::error::{ServiceResult, unavailable};
 use crate::service::topics::Topic;
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use pubsub_core::feature::Feature;
 use pubsub_core::group::kafka::share::{Operation, Outcome};
 use pubsub_core::group::requests;
-use pubsub_core::ids::{GroupId, Offset, TopicId};
+use pubsub_core::ids::{GroupId, Offset, TopicId, TopicPartition};
+use pubsub_core::isolation::Isolation;
+use pubsub_core::record::timestamps::TimeQuery;
 use std::collections::BTreeSet;
 
 impl Service {
@@ -42,38 +45,86 @@ impl Service {
         }
         self.allow_share_groups().await?;
 
-        let without_ends = topics.iter().map(|topic| (topic.id, None)).collect();
-        let mut unstarted = self.start_queues(group, without_ends).await?;
+        let without_starts = topics.iter().map(|topic| (topic.id, None)).collect();
+        let (mut unstarted, lookback_ms) = self.start_queues(group, without_starts).await?;
 
         let mut lookups = Vec::new();
         for topic in topics {
             if unstarted.contains(&topic.id) && !is_read_only(topic) {
-                lookups.push(async move { (topic.id, ends_of(self, topic).await.ok()) });
+                let starts = self.share_starts(topic, lookback_ms);
+                lookups.push(async move { (topic.id, starts.await.ok()) });
             }
         }
         if lookups.is_empty() {
             return Ok(unstarted);
         }
 
-        let with_ends = join_all(lookups).await;
-        for (topic, _) in &with_ends {
+        let with_starts = join_all(lookups).await;
+        for (topic, _) in &with_starts {
             unstarted.remove(topic);
         }
-        unstarted.extend(self.start_queues(group, with_ends).await?);
+        let (still_unstarted, _) = self.start_queues(group, with_starts).await?;
+        unstarted.extend(still_unstarted);
         Ok(unstarted)
     }
 
+    /// Returns the offset at which a new queue starts in each partition.
+    async fn share_starts(
+        &self,
+        topic: &Topic,
+        lookback_ms: Option<i64>,
+    ) -> ServiceResult<Vec<Offset>> {
+        let Some(lookback_ms) = lookback_ms else {
+            return ends_of(self, topic).await;
+        };
+
+        let since_ms = crate::clock::trusted_ms()
+            .saturating_sub(lookback_ms)
+            .max(0);
+        let starts = (0..topic.partitions())
+            .map(|partition| self.share_start_since(topic, partition, since_ms));
+        try_join_all(starts).await
+    }
+
+    /// Returns the offset of the first record since a time, or else the partition's end. As in
+    /// Kafka, this goes by the timestamps that Kafka clients see, which may be the producer's.
+    async fn share_start_since(
+        &self,
+        topic: &Topic,
+        partition: u32,
+        since_ms: i64,
+    ) -> ServiceResult<Offset> {
+        let at = TopicPartition {
+            topic: topic.id,
+            partition,
+        };
+        let view = self.leader_view(&SYSTEM, topic, at, false).await?;
+        let (query, isolation) = (TimeQuery::AtOrAfter(since_ms), Isolation::ReadCommitted);
+        if let Some(found) = self.search_time(&view, query, isolation).await? {
+            return Ok(found.offset);
+        }
+
+        // A new leader's high watermark may still be below records that are too old.
+        let ends = view.ends();
+        if ends.high_watermark < ends.acked_end {
+            return Err(unavailable("the partition's end is not known yet"));
+        }
+        Ok(view.end(isolation))
+    }
+
+    /// Returns the fields of [`Outcome::Unstarted`].
     async fn start_queues(
         &self,
         group: &GroupId,
         topics: Vec<(TopicId, Option<Vec<Offset>>)>,
-    ) -> ServiceResult<BTreeSet<TopicId>> {
+    ) -> ServiceResult<(BTreeSet<TopicId>, Option<i64>)> {
         let request = requests::share_group(group.clone(), Operation::Start(topics));
-        let Outcome::Unstarted(unstarted) = self.group(request, coordinator_deadline()).await?
+        let Outcome::Unstarted(unstarted, lookback_ms) =
+            self.group(request, coordinator_deadline()).await?
         else {
             return Err(no_result());
         };
-        Ok(unstarted)
+        Ok((unstarted, lookback_ms))
     }
 }
 

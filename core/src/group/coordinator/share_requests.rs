@@ -38,7 +38,11 @@ impl Groups {
                         unstarted.insert(topic);
                     }
                 }
-                Ok(Outcome::Unstarted(unstarted))
+                let lookback_ms = match configuration(self.selectors.describe(group)).begin {
+                    Some(Begin::Lookback(lookback)) => Some(lookback.ms),
+                    Some(Begin::Earliest | Begin::Ends(_)) | None => None,
+                };
+                Ok(Outcome::Unstarted(unstarted, lookback_ms))
             }
             Operation::Configure(change) => self.configure_share_group(group, &change),
             Operation::DeleteQueues(topics) => self.delete_share_queues(group, &topics),
@@ -64,7 +68,8 @@ impl Groups {
     }
 
     /// Gives a queue its settings and its start, unless it has settings. Returns `false` if that
-    /// needs the topic's `ends` or newer metadata, or if the topic is read-only.
+    /// needs newer metadata or the offsets `ends`, below which the queue skips all records, or if
+    /// the topic is read-only.
     fn start_queue(&mut self, id: &QueueId, ends: Option<Vec<Offset>>) -> Result<bool, GroupError> {
         if self.work.is_configured(id) {
             return Ok(true);

@@ -33,7 +33,7 @@ pub enum Operation {
     /// Renews a member's session. With a subscription, also admits an unknown member.
     Heartbeat(Profile, Option<Subscription>),
     Leave(ConsumerId),
-    /// Creates the queues that have no settings yet. Each topic may have the end offsets of its
+    /// Creates the queues that have no settings yet. Each topic may have the start offsets of its
     /// partitions, which are sent only after [`Outcome::Unstarted`] has listed it.
     Start(Vec<(TopicId, Option<Vec<Offset>>)>),
     /// Changes the settings of all present and future queues of the group.
@@ -49,8 +49,9 @@ pub enum Operation {
 pub enum Outcome {
     /// The response to `Heartbeat`.
     Member(Member),
-    /// The response to `Start`: the topics whose queues could not be created yet.
-    Unstarted(BTreeSet<TopicId>),
+    /// The response to `Start`: the topics whose queues could not be created yet, and how many
+    /// milliseconds ago they start. Without that duration, they start at their end offsets.
+    Unstarted(BTreeSet<TopicId>, Option<i64>),
     /// The response to `Describe`.
     Described(Description),
     Done,

@@ -3,6 +3,7 @@
 use super::Condition;
 use super::backoff::{Backoff, Multiplier};
 use super::dead_letters::DeadLetterMode;
+use super::lookback::Lookback;
 use crate::access::Identity;
 use crate::ids::{Offset, TopicName};
 use crate::limits::{WORK_ACK_WAIT_MS_DEFAULT, WORK_ATTEMPTS_DEFAULT, WORK_RATE_PERIOD_MS_DEFAULT};
@@ -179,10 +180,12 @@ impl SettingsChange {
             DeadLetters::Usual => String::new(),
             DeadLetters::Named(name) => name.to_string(),
         });
-        request.from = self.begin.map(|begin| match begin {
-            Begin::Earliest => BeginAt::Earliest,
-            Begin::Ends(_) => BeginAt::Latest,
-        });
+        match self.begin {
+            None => {}
+            Some(Begin::Earliest) => request.from = Some(BeginAt::Earliest),
+            Some(Begin::Ends(_)) => request.from = Some(BeginAt::Latest),
+            Some(Begin::Lookback(lookback)) => request.from_duration = Some(lookback.text),
+        }
         request.dead_letter_principal = self.dead_letter_principal;
         request.max_attempts = self.max_attempts;
         request.ack_wait_ms = self.ack_wait_ms;
@@ -217,6 +220,10 @@ pub enum Begin {
     Earliest,
     /// At the current end offsets of the partitions, indexed by partition.
     Ends(Vec<Offset>),
+    /// At the first record that is at most this old. Only a share group's configuration has this
+    /// value, and each new queue gets the resulting offsets as `Ends`. Requires
+    /// `Feature::ShareGroups`.
+    Lookback(Box<Lookback>),
 }
 
 impl Settings {

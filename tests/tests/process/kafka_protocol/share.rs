@@ -9,7 +9,7 @@ use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::process::binary;
 use pubsub_tests::cluster::topic::{Topic, records_of, unique};
 use pubsub_tests::cluster::{Cluster, Settings};
-use pubsub_tests::http::Http;
+use pubsub_tests::http::{Content, Http};
 use pubsub_tests::kafka::Connection;
 use pubsub_tests::kafka::client::{Client, Target};
 use pubsub_tests::kafka::share::{
@@ -18,9 +18,11 @@ use pubsub_tests::kafka::share::{
 use serde_json::json;
 use std::process::Stdio;
 use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 use uuid::Uuid;
 
 const NOT_LEADER: i16 = 6;
+const INVALID_CONFIG: i16 = 40;
 const NON_EMPTY_GROUP: i16 = 68;
 const GROUP_ID_NOT_FOUND: i16 = 69;
 const INVALID_RECORD_STATE: i16 = 121;
@@ -286,6 +288,52 @@ async fn rejected_records_and_those_at_the_delivery_limit_become_dead_letters() 
         Ok(())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_with_a_duration_starts_at_the_first_record_within_it() {
+    const RESET: &str = "share.auto.offset.reset";
+    const HOUR_MS: i64 = 3_600_000;
+    let cluster = CLUSTER.get().await;
+    let topic = Topic::create(&cluster, 1, "recent", "rf=3").await;
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+    let now_ms = i64::try_from(now.as_millis()).unwrap();
+    let timestamps = [30, 3, 40, 2].map(|hours| now_ms - hours * HOUR_MS);
+    let mut kafka = to_leader(&cluster, &topic).await;
+    produce_at(&mut kafka, &topic, &timestamps).await;
+
+    let group = unique("recent");
+    let mut consumer = Consumer::new(kafka, &group, &topic.name).await;
+    let negative = consumer.try_configure(RESET, "by_duration:-P1D").await;
+    assert_eq!(negative, INVALID_CONFIG);
+    consumer.configure(RESET, "by_duration:P1D").await;
+    consumer.join().await;
+    assert_eq!(consumer.receive(3).await, [(1, 1), (2, 1), (3, 1)]);
+
+    // If every record is older, the group starts at the end.
+    consumer.group = unique("idle");
+    consumer.configure(RESET, "by_duration:PT1H").await;
+    consumer.join().await;
+    assert_eq!(consumer.offsets().await, [(4, 0)]);
+
+    // Backups and mirrors copy the setting as a default of the selector `*`.
+    let url = |group: &str| format!("{}/groups/{group}", cluster.url(1));
+    let described = Http::new().get(&url(&group)).await.unwrap().expect(200);
+    let mut saved = described["selectors"][0]["defaults"].clone();
+    assert_eq!(saved, json!({"from_duration": "P1D"}));
+
+    consumer.group = unique("copied");
+    let copy = url(&consumer.group);
+    saved["topic"] = json!("*");
+    let body = Content::json(saved.to_string());
+    let answer = Http::new().send("PATCH", &copy, body).await.unwrap();
+    assert_eq!(answer.status, 422, "{answer}");
+    saved["defaults_only"] = json!(true);
+    let body = Content::json(saved.to_string());
+    let answer = Http::new().send("PATCH", &copy, body).await.unwrap();
+    assert_eq!(answer.status, 200, "{answer}");
+    consumer.join().await;
+    assert_eq!(consumer.offsets().await, [(1, 3)]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,7 +11,7 @@ use crate::service::topics::Topic;
 use futures::future::try_join_all;
 use pubsub_core::describe;
 use pubsub_core::group::selectors::{Configure, Operation, Outcome, Target, is_listed};
-use pubsub_core::group::work::{Begin, DeadLetters, Settings, SettingsChange, WorkingOn};
+use pubsub_core::group::work::{DeadLetters, Settings, SettingsChange, WorkingOn};
 use pubsub_core::group::{GroupDescription, Reader, requests};
 use pubsub_core::ids::{GroupId, TopicId};
 use pubsub_core::selector::Selector;
@@ -72,10 +72,6 @@ fn authorized_change(
     request: &WorkSettings,
 ) -> ServiceResult<SettingsChange> {
     let mut change = change(request)?;
-    change.begin = request.from.map(|from| match from {
-        BeginAt::Earliest => Begin::Earliest,
-        BeginAt::Latest => Begin::Ends(Vec::new()),
-    });
 
     // A pattern is checked as if it were a name. Only a grant that covers all of its matches
     // covers that name, so the settings never reach a topic that the caller may not read.

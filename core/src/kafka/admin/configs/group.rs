@@ -4,7 +4,7 @@ use super::{Config, Refused};
 use crate::control::Extras;
 use crate::control::kafka_settings::{Edit, Kind};
 use crate::group::kafka::share::{ATTEMPTS_DEFAULT, HEARTBEAT_MS, LOCK_MS_DEFAULT, SESSION_MS};
-use crate::group::work::{Begin, SettingsChange};
+use crate::group::work::{Begin, Lookback, SettingsChange};
 use crate::kafka::Code;
 use crate::limits::{WORK_ACK_WAIT_MS, WORK_ATTEMPTS_MAX};
 use std::fmt::Display;
@@ -17,6 +17,9 @@ pub(super) const PREFIX: &str = "share.";
 const START: &str = "share.auto.offset.reset";
 const ATTEMPTS: &str = "share.delivery.count.limit";
 const LOCK: &str = "share.record.lock.duration.ms";
+
+/// The prefix of a value of [`START`] that has a duration.
+const BY_DURATION: &str = "by_duration:";
 
 /// Returns all settings of a group that has stored `stored`.
 pub fn describe(stored: &SettingsChange) -> Vec<Config> {
@@ -31,7 +34,11 @@ pub fn describe(stored: &SettingsChange) -> Vec<Config> {
         default_name: "",
     };
 
-    let start = (stored.begin == Some(Begin::Earliest)).then(|| "earliest".to_owned());
+    let start = match &stored.begin {
+        Some(Begin::Earliest) => Some("earliest".to_owned()),
+        Some(Begin::Lookback(lookback)) => Some(format!("{BY_DURATION}{}", lookback.text)),
+        Some(Begin::Ends(_)) | None => None,
+    };
     let attempts = stored.max_attempts.map(|count| count.to_string());
     let lock = stored.ack_wait_ms.map(|ms| ms.to_string());
     vec![
@@ -74,7 +81,7 @@ fn set(change: &mut SettingsChange, config: &Config, value: &str) -> Result<(), 
     match (config.name, value) {
         (START, "earliest") => change.begin = Some(Begin::Earliest),
         (START, "latest") => change.begin = Some(Begin::Ends(Vec::new())),
-        (START, _) => return Err(invalid(START, "must be earliest or latest")),
+        (START, _) => change.begin = Some(by_duration(value)?),
         (ATTEMPTS, _) => {
             change.max_attempts = Some(number(ATTEMPTS, value, 1..=WORK_ATTEMPTS_MAX)?);
         }
@@ -83,6 +90,14 @@ fn set(change: &mut SettingsChange, config: &Config, value: &str) -> Result<(), 
         (name, _) => return Err(invalid(name, &format!("is always {}", config.default))),
     }
     Ok(())
+}
+
+fn by_duration(value: &str) -> Result<Begin, Refused> {
+    let Some(lookback) = value.strip_prefix(BY_DURATION).and_then(Lookback::parse) else {
+        let why = "must be earliest, latest or by_duration:PnDTnHnMn.nS, and not negative";
+        return Err(invalid(START, why));
+    };
+    Ok(Begin::Lookback(Box::new(lookback)))
 }
 
 fn number<T>(name: &str, value: &str, allowed: RangeInclusive<T>) -> Result<T, Refused>
@@ -114,7 +129,12 @@ mod tests {
 
     #[test]
     fn a_setting_is_described_until_it_is_deleted() {
-        for (name, value) in [(START, "earliest"), (ATTEMPTS, "2"), (LOCK, "15000")] {
+        for (name, value) in [
+            (START, "earliest"),
+            (START, "by_duration:pt90m"),
+            (ATTEMPTS, "2"),
+            (LOCK, "15000"),
+        ] {
             let values = |stored: &SettingsChange| -> Vec<String> {
                 let all = describe(stored).into_iter();
                 all.filter_map(|config| config.set).collect()
@@ -129,6 +149,9 @@ mod tests {
     fn a_value_that_would_have_no_effect_is_rejected() {
         for (name, value) in [
             (START, "none"),
+            (START, "by_duration"),
+            (START, "by_duration:-PT1H"),
+            (START, "BY_DURATION:PT1H"),
             (ATTEMPTS, "0"),
             (LOCK, "999"),
             ("share.isolation.level", "read_uncommitted"),
