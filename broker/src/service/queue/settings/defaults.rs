@@ -13,7 +13,7 @@ use pubsub_core::access::{Action, What};
 use pubsub_core::describe;
 use pubsub_core::group::kafka::share::is_configuration;
 use pubsub_core::group::selectors::{Configure, Operation, Outcome, Target, is_listed};
-use pubsub_core::group::work::{Begin, DeadLetters, Settings, SettingsChange, WorkingOn};
+use pubsub_core::group::work::{DeadLetters, Settings, SettingsChange, WorkingOn};
 use pubsub_core::group::{GroupDescription, Reader, requests};
 use pubsub_core::ids::{GroupId, TopicId};
 use pubsub_core::selector::Selector;
@@ -75,10 +75,6 @@ async fn authorized_change(
     request: &WorkSettings,
 ) -> ServiceResult<SettingsChange> {
     let mut change = change(request)?;
-    change.begin = request.from.map(|from| match from {
-        BeginAt::Earliest => Begin::Earliest,
-        BeginAt::Latest => Begin::Ends(Vec::new()),
-    });
 
     if request.defaults_only {
         may_store(service, cx, group, selector, &change).await?;
