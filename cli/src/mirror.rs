@@ -6,11 +6,13 @@ mod copier;
 mod delayed;
 mod groups;
 mod kafka;
+mod late_writes;
 mod plan;
 mod promote;
 mod selection;
 mod source;
 mod status;
+mod takeover;
 mod worker;
 
 use crate::connection::Connection;

@@ -69,6 +69,7 @@ pub struct Origin {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Predecessor {
     pub origin: Origin,
+    /// A Kafka topic has no generation, so this is the sum of its log ends.
     pub generation: u64,
 }
 

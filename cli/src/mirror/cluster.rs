@@ -271,6 +271,10 @@ impl Cluster {
         Ok(self.client.transport().json(request).await?)
     }
 
+    pub(super) async fn count_delayed(&self, topic: &TopicName) -> Result<u64, Failure> {
+        Ok(self.client.admin().count_delayed(topic.as_str()).await?)
+    }
+
     /// Returns a request that only a broker with this program's changes serves.
     fn state_page(&self, path: &'static str, cursor: u64) -> Request {
         let version = HeaderValue::from(self.changed_at.get().version);

@@ -24,6 +24,8 @@ use client::Client;
 use groups::Groups;
 use pubsub_core::ids::TopicName;
 use pubsub_core::mirror::wire::{Outcome, Position};
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use stillness::Stillness;
 
@@ -32,6 +34,8 @@ pub(super) struct Kafka {
     client: Client,
     groups: Groups,
     stillness: Stillness,
+    /// The topics that were compacted at the last listing.
+    compacted: RefCell<BTreeSet<TopicName>>,
 }
 
 impl Kafka {
@@ -46,11 +50,15 @@ impl Kafka {
             client: Client::new(options),
             groups: Groups::default(),
             stillness: Stillness::default(),
+            compacted: RefCell::default(),
         })
     }
 
     pub(super) async fn topics(&self) -> Result<SourceTopics, Failure> {
-        Ok(topics::list(&self.client).await?)
+        let listed = topics::list(&self.client).await?;
+        let compacted = listed.topics.iter().filter(|it| it.settings.config.compact);
+        *self.compacted.borrow_mut() = compacted.map(|it| it.name.clone()).collect();
+        Ok(listed)
     }
 
     pub(super) async fn read(
@@ -59,7 +67,8 @@ impl Kafka {
         bytes_max: usize,
         wait: Duration,
     ) -> Result<Vec<Outcome<Page>>, Failure> {
-        Ok(fetch::pages(&self.client, positions, bytes_max, wait).await?)
+        let is_compacted = |topic: &TopicName| self.compacted.borrow().contains(topic);
+        Ok(fetch::pages(&self.client, positions, bytes_max, wait, &is_compacted).await?)
     }
 
     pub(super) async fn ends(&self, positions: &[Position]) -> Result<Vec<Outcome<End>>, Failure> {

@@ -4,6 +4,7 @@ use super::cluster::Cluster;
 use super::content::SourceTopic;
 use super::selection::Selection;
 use super::source::Source;
+use super::takeover::Takeover;
 use crate::exit::Failure;
 use crate::output::list;
 use pubsub_core::control::mirrored_config;
@@ -128,7 +129,8 @@ enum Step {
     /// Continue with this generation, which the worker holds.
     Keep(u64),
     Claim,
-    /// Claim an ordinary topic, if it never had a record. An operator may have created it.
+    /// Claim an ordinary topic, if it has no records and no other state. An operator may have
+    /// created it.
     ClaimIfUnused,
     /// Freeze an ordinary topic that seems empty, so that it can be checked reliably.
     Reserve,
@@ -181,6 +183,7 @@ impl Planner {
         let mut plan = Plan::default();
         let mut unmatched = self.survey(&sources.cluster_id, &targets);
         let has_switched = self.has_switched(&sources.cluster_id, &targets);
+        let mut takeover = Takeover::new(target, &targets);
         let mut changes = Vec::new();
         for topic in &sources.topics {
             let origin = Origin {
@@ -214,7 +217,7 @@ impl Planner {
                 Step::Claim | Step::ClaimIfUnused if has_switched && is_ordinary(own) => {
                     Step::Stop(permanent(SWITCHED, None))
                 }
-                Step::ClaimIfUnused => check_unused(target, own).await?,
+                Step::ClaimIfUnused => check_unused(target, own, &mut takeover).await?,
                 step => step,
             };
             let change = |action| ModeChange {
@@ -429,13 +432,25 @@ pub(super) fn positions_of(topic: &ListedTopic) -> Vec<Position> {
     (0..topic.settings.partitions).map(position).collect()
 }
 
-async fn check_unused(target: &Cluster, own: Option<&ListedTopic>) -> Result<Step, Failure> {
+async fn check_unused(
+    target: &Cluster,
+    own: Option<&ListedTopic>,
+    takeover: &mut Takeover<'_>,
+) -> Result<Step, Failure> {
     let positions = own.map(positions_of).unwrap_or_default();
     let mut is_final = true;
     for end in target.ends(positions).await? {
         match end {
             Ok(end) if end.offset == 0 => is_final &= end.is_final,
             Ok(_) => return Ok(Step::Stop(has_own_records())),
+            Err(reason) => return Ok(Step::Stop(transient(reason))),
+        }
+    }
+
+    if let Some(own) = own {
+        match takeover.loss(&own.name).await {
+            Ok(None) => {}
+            Ok(Some(loss)) => return Ok(Step::Stop(has_own_state(&loss))),
             Err(reason) => return Ok(Step::Stop(transient(reason))),
         }
     }
@@ -511,6 +526,14 @@ fn was_left_writable(topic: &SourceTopic, own: &ListedTopic, targets: &Listing) 
 
 fn has_own_records() -> Stop {
     let reason = format!("the target's topic may have records that the source lacks; {FRESH_COPY}");
+    permanent(&reason, None)
+}
+
+fn has_own_state(loss: &str) -> Stop {
+    let reason = format!(
+        "the target's topic has {loss}, which a mirror would replace; delete that, or the topic, in \
+         the target"
+    );
     permanent(&reason, None)
 }
 

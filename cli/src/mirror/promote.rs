@@ -3,6 +3,7 @@
 use super::cluster::{Cluster, for_each};
 use super::copier::each;
 use super::groups::Ends;
+use super::late_writes;
 use super::plan::{Link, Plan, Planner, Role, next_generation, positions_of, stamp_of};
 use super::selection::Selection;
 use super::source::{Source, SourceArgs};
@@ -19,6 +20,7 @@ use pubsub_core::mirror::{CopyStatus, MISSED_TOMBSTONES, Mode};
 use pubsub_core::selector::Selector;
 use pubsub_core::wire::error::ProblemCode;
 use serde::Serialize;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How soon a step of a planned promotion is repeated.
@@ -61,6 +63,9 @@ pub(crate) struct UnfreezeArgs {
 struct Promotion {
     forced: bool,
     topics: Vec<Promoted>,
+    /// Whether an error follows, because Kafka may have records that were not copied.
+    #[serde(skip)]
+    is_in_doubt: bool,
 }
 
 #[derive(Serialize)]
@@ -75,22 +80,27 @@ struct Promoted {
 
 pub(super) async fn run(args: PromoteArgs) -> Result<(), Failure> {
     let selection = Selection::new(args.topics);
+    let mut checked = Ok(());
     let topics = if args.force {
         force(&Cluster::connect(&args.connection).await?, selection).await?
     } else {
         let source = Source::new(&args.source)?;
         let target = Cluster::connect(&args.connection).await?;
-        Planned::new(&source, &target, selection)
-            .run(args.timeout)
-            .await?
+        let mut planned = Planned::new(&source, &target, selection);
+        let topics = planned.run(args.timeout).await?;
+        if source.is_kafka() {
+            checked = late_writes::check(&source, &target, &planned.promoted).await;
+        }
+        topics
     };
 
     let promotion = Promotion {
         forced: args.force,
         topics,
+        is_in_doubt: checked.is_err(),
     };
     args.output.print(&promotion, shown);
-    Ok(())
+    checked
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -127,6 +137,8 @@ struct Planned<'a> {
     target: &'a Cluster,
     worker: Worker<'a>,
     stage: Stage,
+    /// The selected topics that this run or an earlier one has promoted.
+    promoted: BTreeSet<TopicName>,
 }
 
 impl<'a> Planned<'a> {
@@ -137,10 +149,11 @@ impl<'a> Planned<'a> {
             target,
             worker: Worker::new(source, target, planner, RETRY_INTERVAL),
             stage: Stage::CatchingUp,
+            promoted: BTreeSet::new(),
         }
     }
 
-    async fn run(mut self, timeout: Duration) -> Result<Vec<Promoted>, Failure> {
+    async fn run(&mut self, timeout: Duration) -> Result<Vec<Promoted>, Failure> {
         let attempts = async {
             loop {
                 match self.attempt().await {
@@ -157,7 +170,7 @@ impl<'a> Planned<'a> {
             Err(_) => Err(self.timed_out().await),
         };
 
-        let hint = self.stage.hint(matches!(self.source, Source::Kafka(_)));
+        let hint = self.stage.hint(self.source.is_kafka());
         result.map_err(|failure| failure.hint(hint))
     }
 
@@ -180,6 +193,7 @@ impl<'a> Planned<'a> {
     /// Returns `None` if another attempt must follow.
     async fn attempt(&mut self) -> Result<Option<Vec<Promoted>>, Failure> {
         let plan = self.complete_plan().await?;
+        self.promoted.extend(plan.promoted.iter().cloned());
         let names = plan.names();
         if names.is_empty() {
             return self.finish_earlier(&plan).await.map(Some);
@@ -211,9 +225,12 @@ impl<'a> Planned<'a> {
         }
 
         self.stage = Stage::Promoting;
-        let changes: Vec<_> = plan.links.iter().map(promotion_of).collect();
+        let is_kafka = self.source.is_kafka();
+        let change_of = |link: &Link| promotion_of(link, &ends, is_kafka);
+        let changes: Vec<_> = plan.links.iter().map(change_of).collect();
         self.target.change_all(&changes).await?;
         confirm(self.target, &names).await;
+        self.promoted.extend(names);
 
         let promoted = plan.links.iter().map(|link| promoted(link, &ends));
         Ok(Some(promoted.collect()))
@@ -270,10 +287,16 @@ fn warn_of_omissions(plan: &Plan) {
     }
 }
 
-fn promotion_of(link: &Link) -> ModeChange {
+fn promotion_of(link: &Link, ends: &Ends, is_kafka: bool) -> ModeChange {
+    let source_generation = if is_kafka {
+        let copied = promoted(link, ends).ends.into_iter().flatten();
+        Some(copied.fold(0, u64::saturating_add))
+    } else {
+        Some(link.source_generation).filter(|generation| *generation > 0)
+    };
     let action = Action::Promote {
         generation: Some(link.generation),
-        source_generation: Some(link.source_generation).filter(|generation| *generation > 0),
+        source_generation,
     };
     ModeChange {
         topic: link.name.clone(),
@@ -440,6 +463,8 @@ fn shown(promotion: &Promotion) -> String {
         "The topics are writable. Records that the source has at or after these ends are missing, and a transaction \
          may be incomplete. Jobs, offsets and delayed records are as of the last snapshot, so some may be repeated, \
          and delayed records published since then may be missing. Keep clients away from the source."
+    } else if promotion.is_in_doubt {
+        "The topics are writable. Records that Kafka has at or after these ends are missing."
     } else {
         "The topics are writable, and nothing was lost. Restart the clients with this cluster's address."
     };

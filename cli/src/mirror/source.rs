@@ -73,6 +73,10 @@ impl Source {
         Cluster::at(addresses, credentials, ca_pem).map(Self::Pubsub)
     }
 
+    pub(super) fn is_kafka(&self) -> bool {
+        matches!(self, Self::Kafka(_))
+    }
+
     /// Lists all topics that are not internal, with their settings.
     pub(super) async fn topics(&self) -> Result<SourceTopics, Failure> {
         match self {

@@ -93,7 +93,7 @@ pub enum Action {
     Promote {
         /// The generation that copied everything. A forced promotion has none.
         generation: Option<u64>,
-        /// The generation of the frozen source, if it could become the mirror.
+        /// The generation of the frozen source. See [`Predecessor`].
         source_generation: Option<u64>,
     },
 }

@@ -162,6 +162,24 @@ async fn a_migration_keeps_offsets_drops_aborted_records_and_waits_for_the_group
     assert_eq!(reader.offset(GROUP, name, 0, true).await.unwrap(), (0, 2));
     let described = Http::new().get(&url).await.unwrap().expect(200);
     assert_eq!(described["mirror"]["mode"], "writable");
+
+    // Repeating the command finds a producer that was overlooked, even before it commits.
+    let promote_again = async || {
+        let mut again = mirror(&source, &target, &["promote"]);
+        let output = timeout(scaled(DEADLINE), again.output()).await;
+        output.unwrap().unwrap()
+    };
+    let quiet = promote_again().await;
+    assert!(quiet.status.success(), "{quiet:?}");
+
+    write(&mut producer, name, "late").await;
+    let late = promote_again().await;
+    let text = String::from_utf8_lossy(&late.stderr);
+    assert_eq!(late.status.code(), Some(1), "{text}");
+    assert!(
+        text.contains(&format!("6 offset(s) of topic {name}")),
+        "{text}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -19,6 +19,8 @@ pub(super) struct Fetched {
     pub(super) aborted: Vec<(i64, Offset)>,
     pub(super) log_start: Offset,
     pub(super) high_watermark: Offset,
+    /// No transaction is open below this offset. It is 0 if a quota may have held records back.
+    pub(super) last_stable: Offset,
 }
 
 impl Fetched {

@@ -9,7 +9,7 @@ use super::options::Address;
 use crate::mirror::content::Page;
 use bytes::Bytes;
 use futures::future::join_all;
-use pubsub_core::ids::Offset;
+use pubsub_core::ids::{Offset, TopicName};
 use pubsub_core::kafka::codec::{Malformed, Reader, Writer};
 use pubsub_core::kafka::{Api, Code};
 use pubsub_core::mirror::wire::{Outcome, Position};
@@ -27,11 +27,15 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 /// The result for a partition. `None` means that the offset is outside the log.
 type Found = Outcome<Option<Fetched>>;
 
+/// The index of a position, and the offset up to which no batch follows it.
+type Gap = (usize, Offset);
+
 pub(super) async fn pages(
     client: &Client,
     positions: &[Position],
     bytes_max: usize,
     wait: Duration,
+    is_compacted: &dyn Fn(&TopicName) -> bool,
 ) -> Result<Vec<Outcome<Page>>, Error> {
     // The first round does not wait, so that idle leaders do not slow down a backlog.
     let mut found = fetch(client, positions, bytes_max, Duration::ZERO).await?;
@@ -48,14 +52,73 @@ pub(super) async fn pages(
         .collect();
     let mut empty_pages = pages_outside(client, &outside).await?.into_iter();
 
+    let mut starts: Vec<Offset> = positions.iter().map(|position| position.from).collect();
+    let gaps = suspected_gaps(positions, &found, is_compacted);
+    if !gaps.is_empty() && are_empty(client, positions, &gaps).await? {
+        for (index, end) in gaps {
+            starts[index] = end;
+        }
+    }
+
     let now_ms = jiff::Timestamp::now().as_millisecond();
-    let page = |(position, found): (&Position, Found)| -> Outcome<Page> {
+    let page = |(from, found): (Offset, Found)| -> Outcome<Page> {
         match found? {
-            Some(fetched) => fetched.page(position.from, now_ms),
+            Some(fetched) => fetched.page(from, now_ms),
             None => empty_pages.next().expect("each such position has a result"),
         }
     };
-    Ok(positions.iter().zip(found).map(page).collect())
+    Ok(starts.into_iter().zip(found).map(page).collect())
+}
+
+/// Returns the positions after which compaction seems to have removed every stable batch. Kafka
+/// returns nothing for those until the partition gets another record.
+///
+/// Other topics are left out, because a slow read from tiered storage returns nothing too.
+fn suspected_gaps(
+    positions: &[Position],
+    found: &[Found],
+    is_compacted: &dyn Fn(&TopicName) -> bool,
+) -> Vec<Gap> {
+    let mut gaps = Vec::new();
+    for (index, (position, found)) in positions.iter().zip(found).enumerate() {
+        let Ok(Some(fetched)) = found else {
+            continue;
+        };
+        // The response may have had no space for later partitions. They take turns at being first.
+        if !fetched.records.is_empty() {
+            break;
+        }
+        if position.from < fetched.last_stable && is_compacted(&position.topic) {
+            gaps.push((index, fetched.last_stable));
+        }
+    }
+    gaps
+}
+
+/// Fetches the gaps again, at their last offsets and at their first. A broker returns its first batch
+/// whatever the limit, so only responses without any records prove that the gaps are empty.
+async fn are_empty(client: &Client, positions: &[Position], gaps: &[Gap]) -> Result<bool, Error> {
+    let first = |gap: &Gap| positions[gap.0].clone();
+    let last = |gap: &Gap| Position {
+        from: gap.1 - 1,
+        ..first(gap)
+    };
+    let at_last: Vec<Position> = gaps.iter().map(last).collect();
+    let at_first: Vec<Position> = gaps.iter().map(first).collect();
+
+    for probes in [at_last, at_first] {
+        if !confirms(&fetch(client, &probes, 1, WAIT_MAX).await?, gaps) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// A new leader's last stable offset can lag, and it returns nothing beyond that.
+fn confirms(found: &[Found], gaps: &[Gap]) -> bool {
+    found.iter().zip(gaps).all(|(found, (_, end))| {
+        matches!(found, Ok(Some(it)) if it.records.is_empty() && it.last_stable >= *end)
+    })
 }
 
 /// Returns pages that only show where the logs start and end. A failed fetch does not include that.
@@ -145,7 +208,7 @@ impl Request<'_> {
         let response = client.call(leader, Api::Fetch, versions, &body).await?;
 
         let mut from = response.reader();
-        let _throttle_ms = from.i32()?;
+        let is_throttled = from.i32()? > 0;
         check(from.i16()?)?;
         let _session = from.i32()?;
 
@@ -162,7 +225,10 @@ impl Request<'_> {
             };
             from.list(|from| {
                 let partition = from.i32()?.cast_unsigned();
-                let found = read_partition(from, response.version, &response.body)?;
+                let mut found = read_partition(from, response.version, &response.body)?;
+                if is_throttled && let Ok(Some(fetched)) = &mut found {
+                    fetched.last_stable = 0;
+                }
                 results.insert((topic.to_owned(), partition), found);
                 Ok(())
             })?;
@@ -212,7 +278,7 @@ impl Request<'_> {
 fn read_partition(from: &mut Reader<'_>, version: i16, body: &Bytes) -> Result<Found, Malformed> {
     let code = from.i16()?;
     let high_watermark = from.i64()?;
-    let _last_stable = from.i64()?;
+    let last_stable = from.i64()?;
     let log_start = from.i64()?;
     let aborted = from.list(|from| {
         let transaction = (from.i64()?, from.i64()?.cast_unsigned());
@@ -236,5 +302,64 @@ fn read_partition(from: &mut Reader<'_>, version: i16, body: &Bytes) -> Result<F
         aborted: aborted.unwrap_or_default(),
         log_start: Offset::try_from(log_start).unwrap_or_default(),
         high_watermark: Offset::try_from(high_watermark).unwrap_or_default(),
+        last_stable: Offset::try_from(last_stable).unwrap_or_default(),
     })))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    fn fetched(records: &'static [u8], last_stable: Offset) -> Fetched {
+        Fetched {
+            records: Bytes::from_static(records),
+            aborted: Vec::new(),
+            log_start: 0,
+            high_watermark: 20,
+            last_stable,
+        }
+    }
+
+    fn found(records: &'static [u8], last_stable: Offset) -> Found {
+        Ok(Some(fetched(records, last_stable)))
+    }
+
+    #[test]
+    fn only_stable_offsets_of_a_compacted_topic_with_space_in_the_response_can_be_a_gap() {
+        let position = |topic: &str| Position {
+            topic: TopicName::try_from(topic).unwrap(),
+            topic_id: None,
+            partition: 0,
+            from: 5,
+        };
+        let (positions, results): (Vec<_>, Vec<_>) = [
+            (position("plain"), found(b"", 9)),
+            (position("open"), found(b"", 5)),
+            (position("failed"), Err("no leader".to_owned())),
+            (position("gap"), found(b"", 9)),
+            (position("busy"), found(b"batch", 9)),
+            (position("starved"), found(b"", 9)),
+        ]
+        .into_iter()
+        .unzip();
+
+        let is_compacted = |topic: &TopicName| topic.as_str() != "plain";
+        assert_eq!(
+            suspected_gaps(&positions, &results, &is_compacted),
+            [(3, 9)]
+        );
+        assert_eq!(fetched(b"", 9).page(9, 0).unwrap().next, 9);
+    }
+
+    #[test]
+    fn any_record_error_or_lagging_leader_refutes_all_gaps() {
+        let gaps = [(0, 9), (1, 9)];
+        assert!(confirms(&[found(b"", 9), found(b"", 12)], &gaps));
+
+        let failed = Err("no leader".to_owned());
+        for other in [found(b"batch", 9), found(b"", 8), Ok(None), failed] {
+            assert!(!confirms(&[found(b"", 9), other], &gaps));
+        }
+    }
 }

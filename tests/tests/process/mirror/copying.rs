@@ -154,6 +154,41 @@ async fn resets_deletions_settings_partitions_and_dead_letters_carry_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_empty_topic_with_state_of_its_own_is_not_taken_over() {
+    let (source, target) = clusters(one_broker).await;
+    for name in ["jobs", "timed"] {
+        create(&source, json!({"name": name})).await;
+        create(&target, json!({"name": name})).await;
+        publish(&source, name, 0..3).await;
+    }
+    let settings = json!({"topic": "jobs", "max_attempts": 9});
+    call(&target, "PATCH /groups/workers", settings).await;
+    let delay = "POST /topics/timed/publish?delay_ms=3600000";
+    call(&target, delay, json!({"value": 1})).await;
+
+    for (name, cause) in [("jobs", "group workers"), ("timed", "1 delayed record(s)")] {
+        let refused = output(&mut command(
+            &source,
+            &target,
+            &["promote", "--topic", name],
+        ))
+        .await;
+        let text = String::from_utf8_lossy(&refused.stderr);
+        assert_eq!(refused.status.code(), Some(4), "{text}");
+        assert!(text.contains(cause), "{text}");
+    }
+    await_field(&target, "/groups/workers", "/work/0/max_attempts", json!(9)).await;
+    await_field(&target, "/topics/timed/delayed", "/count", json!(1)).await;
+
+    call(&target, "DELETE /groups/workers", Value::Null).await;
+    call(&target, "DELETE /topics/timed/delayed", Value::Null).await;
+    let _worker = start_worker(&source, &target, "*");
+    for name in ["jobs", "timed"] {
+        assert_eq!(await_copy(&source, &target, name, 0).await.len(), 3);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_mirror_follows_the_log_start_and_counts_what_expired_uncopied() {
     let (source, target) = clusters(one_broker).await;
     let purge = async |before: u64| {

@@ -72,6 +72,7 @@ fn page(log: &[Vec<u8>], aborted: &[(i64, Offset)], from: Offset) -> Outcome<Pag
         aborted: aborted.to_vec(),
         log_start: 0,
         high_watermark: 100,
+        last_stable: 100,
     };
     fetched.page(from, NOW_MS)
 }
