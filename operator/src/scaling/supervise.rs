@@ -189,6 +189,8 @@ impl Supervisor<'_> {
     ) -> anyhow::Result<Option<Finding>> {
         let claims: Api<PersistentVolumeClaim> =
             Api::namespaced(self.context.kube.clone(), self.namespace());
+        // Any earlier, the assessment lacks the cluster's health, as if there were no controller.
+        let after = after.max(FAULT_AFTER);
         let mut candidates = BTreeMap::new();
         for (id, pod) in self.pods {
             if assessment.unready.get(id).is_none_or(|time| *time < after) {

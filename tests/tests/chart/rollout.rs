@@ -37,6 +37,16 @@ fn the_gate_waits_for_the_revision_that_the_operator_is_given() {
 }
 
 #[test]
+fn discovery_and_the_mirror_leave_a_lost_node_soon() {
+    let objects = rendered("mirror.source=http://primary:8080,mirror.topics[0]=orders");
+    for name in ["pubsub-discovery", "pubsub-mirror"] {
+        let pod = find(&objects, "Deployment", name).unwrap().pod().unwrap();
+        let seconds = [0, 1].map(|at| pod["tolerations"][at]["tolerationSeconds"].as_u64());
+        assert_eq!(seconds, [Some(10); 2], "{name}");
+    }
+}
+
+#[test]
 fn the_operator_leaves_a_lost_node_soon_unless_its_values_tolerate_that() {
     let seconds = |settings: &str| {
         let objects = rendered(settings);

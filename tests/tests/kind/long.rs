@@ -3,6 +3,8 @@
 
 #[path = "long/backups.rs"]
 mod backups;
+#[path = "long/cleanup.rs"]
+mod cleanup;
 #[path = "long/managed.rs"]
 mod managed;
 #[path = "long/mistakes.rs"]
@@ -13,6 +15,10 @@ mod namespaces;
 mod placement;
 #[path = "long/prometheus.rs"]
 mod prometheus;
+#[path = "long/standby.rs"]
+mod standby;
+#[path = "long/stranded.rs"]
+mod stranded;
 #[path = "long/tenants.rs"]
 mod tenants;
 #[path = "long/volumes.rs"]

@@ -30,7 +30,7 @@ spec:
       securityContext: {{- include "pubsub.podSecurityContext" . | nindent 8 }}
       {{- with include "pubsub.pullSecrets" . }}{{ trim . | nindent 6 }}{{ end }}
       {{- include "pubsub.dns" . | nindent 6 }}
-      {{- with include "pubsub.placement" .Values.discovery }}{{ trim . | nindent 6 }}{{ end }}
+      {{- include "pubsub.statelessPlacement" .Values.discovery | trim | nindent 6 }}
       containers:
         - name: discovery
           image: {{ include "pubsub.image" . }}

@@ -40,7 +40,7 @@ spec:
       terminationGracePeriodSeconds: 5
       securityContext: {{- include "pubsub.podSecurityContext" . | nindent 8 }}
       {{- with include "pubsub.pullSecrets" . }}{{ trim . | nindent 6 }}{{ end }}
-      {{- with include "pubsub.placement" $mirror }}{{ trim . | nindent 6 }}{{ end }}
+      {{- include "pubsub.statelessPlacement" $mirror | trim | nindent 6 }}
       containers:
         # It has no port to probe. The brokers report how current the mirrors are.
         - name: mirror

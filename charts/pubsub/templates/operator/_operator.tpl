@@ -64,11 +64,16 @@ because whoever upgrades it may lack cluster-wide rights.
 - {name: PUBSUB_WATCH, value: {{ has "all" .watched | ternary "all" (join "," .watched) | quote }}}
 {{- end -}}
 
-{{/* Placement of the operator's pods. By default, Kubernetes replaces the pods of a lost node only after five minutes, during which
-every status would stay as it was. A toleration in the values that covers the same taint takes precedence. */}}
 {{- define "pubsub.operatorPlacement" -}}
-{{- $placement := deepCopy .Values.operator -}}
-{{- $tolerations := $placement.tolerations -}}
+{{ include "pubsub.statelessPlacement" .Values.operator }}
+{{- end -}}
+
+{{/* Placement of pods that can start on another node at once. Takes the component's values. By default, Kubernetes replaces the pods
+of a lost node only after five minutes, during which statuses and mirrors would be stale, and a broker with a new volume could not
+look up the others. A toleration in the values that covers the same taint takes precedence. */}}
+{{- define "pubsub.statelessPlacement" -}}
+{{- $placement := deepCopy . -}}
+{{- $tolerations := $placement.tolerations | default list -}}
 {{- range $taint := list "node.kubernetes.io/not-ready" "node.kubernetes.io/unreachable" -}}
 {{- $covered := false -}}
 {{- range $placement.tolerations -}}

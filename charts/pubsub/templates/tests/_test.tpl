@@ -30,7 +30,7 @@ spec:
   {{- with include "pubsub.pullSecrets" $root }}{{ trim . | nindent 2 }}{{ end }}
   {{- include "pubsub.dns" $root | nindent 2 }}
   {{- /* Tests have no placement of their own: where discovery may run, they may too. */}}
-  {{- with include "pubsub.placement" $root.Values.discovery }}{{ trim . | nindent 2 }}{{ end }}
+  {{- with include "pubsub.statelessPlacement" $root.Values.discovery }}{{ trim . | nindent 2 }}{{ end }}
   containers:
     - name: {{ .name }}
       image: {{ include "pubsub.image" $root }}
