@@ -99,7 +99,8 @@ async fn read_once(
         .flat_map(|(_, all)| all.iter().map(|(_, (at, _))| *at))
         .collect();
     let wanted_bytes = request.bytes_max.min(quota_bytes);
-    let (lease, mut bytes_left) = reserve(service, Some(cx), partitions, wanted_bytes).await?;
+    let (lease, mut bytes_left) =
+        reserve(service, Some(cx), partitions.clone(), wanted_bytes).await?;
 
     for (leader, wanted) in by_leader {
         let (indexes, positions): (Vec<_>, Vec<_>) = wanted.into_iter().unzip();
@@ -112,6 +113,12 @@ async fn read_once(
             bytes_left = bytes_left.saturating_sub(page.1.len());
             pages[index] = page;
         }
+    }
+
+    // A cut-off broker hands over the records that it has, but cannot know that there are no more.
+    // Only the failure of a whole request moves the worker to another broker.
+    if pages.iter().all(|(_, batches)| batches.is_empty()) {
+        service.require_contact(cx, partitions)?;
     }
     Ok((lease, pages))
 }
