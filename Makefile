@@ -2,7 +2,7 @@
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help operator clients kafka kafka-differential kafka-record kafka-applications kafka-chaos kafka-clients kafka-suite acceptance redrive-test growth-test upgrade-test client-compatibility console example example-notifications examples-test fuzz run setup test test-all check-macos lint fmt docs unit sim model model-test process chart helm damage chaos fault-matrix soak-busy-cpu soak-slow-syncs bench bench-peers bench-fanout bench-soak bench-mirror bench-dedup readers idle-partitions catch-up noisy-tenant slow-readers transactional-ids storage-scale key-lookup image dist install-test kind-up kind-test kind-sequence kind-down clean
+.PHONY: help operator clients kafka kafka-differential kafka-record kafka-applications kafka-chaos kafka-clients kafka-suite acceptance redrive-test growth-test upgrade-test client-compatibility console example example-notifications examples-test fuzz run setup test test-all check-macos lint fmt docs unit sim model model-test process chart helm damage chaos fault-matrix mirror-faults soak-busy-cpu soak-slow-syncs bench bench-peers bench-fanout bench-soak bench-mirror bench-dedup readers idle-partitions catch-up noisy-tenant slow-readers transactional-ids storage-scale key-lookup image dist install-test kind-up kind-test kind-sequence kind-down clean
 
 # Shared by all checkouts of a machine, so that a fresh clone builds fast.
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/pubsub/target
@@ -161,6 +161,10 @@ CHAOS_WITH_CLIENTS = scripts/kafka-clients.sh faults $(CARGO_TARGET_DIR)/debug/p
 fault-matrix: ## Check service, clients and health during each partial fault of one broker (SHARD=1/6, CELLS=disk-hung,leader.5, SEED)
 	cargo build --workspace --bins --test process
 	@$(CHAOS_WITH_CLIENTS) matrix --shard $(or $(SHARD),1/1) --cells "$(CELLS)"
+
+mirror-faults: ## Mirror and promote while a leader of each cluster is stopped or cut off
+	cargo build --workspace --bins --test process
+	cargo test --workspace --test process mirror::partial_faults:: -- --ignored
 
 soak-busy-cpu: ## Publish for ten minutes beside eight busy loops (SOAK=10m)
 	cargo build --workspace --bins

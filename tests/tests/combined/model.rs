@@ -9,6 +9,7 @@ mod applications;
 mod groups;
 mod jobs;
 mod lifecycle;
+mod mirroring;
 mod operation;
 mod queues;
 mod record;
@@ -65,6 +66,8 @@ const COMBINATIONS: [&str; 28] = [
     "a Kafka record is redriven",
     "a queue with redriven dead letters is restored",
 ];
+/// In `make model-test`, seeds that are multiples of this end in a promoted standby cluster.
+const MIRRORED_SEED: u64 = 4;
 const SHRINK_TIME: Duration = Duration::from_secs(120);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -73,7 +76,7 @@ async fn the_cluster_behaves_like_the_model() {
     let mut reached = BTreeSet::new();
     let mut all_decided = true;
     for seed in SEEDS {
-        match check(&caller, seed).await {
+        match check(&caller, None, seed).await {
             Some(combinations) => reached.extend(combinations),
             None => all_decided = false,
         }
@@ -92,13 +95,11 @@ async fn the_cluster_behaves_like_the_model() {
         ("share consumers", share::script()),
         ("subscriptions", subscriptions::script()),
     ] {
-        if let Err((count, error)) = Run::all(&caller, &script).await {
-            assert!(
-                error.is::<Undecided>(),
-                "the script of {name} failed at operation {count}: {error:#}"
-            );
-        }
+        check_script(&caller, None, name, &script).await;
     }
+
+    let standby = start().await;
+    check_script(&caller, Some(&standby), "mirroring", &mirroring::script()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -106,7 +107,8 @@ async fn the_cluster_behaves_like_the_model() {
 async fn fresh_seeds() {
     let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
     if let Some(seed) = variable("SEED") {
-        check(&start().await, seed.parse().expect("SEED is a number")).await;
+        let seed = seed.parse().expect("SEED is a number");
+        check_fresh(&start().await, &start().await, seed).await;
         return;
     }
     let duration = variable("DURATION").unwrap_or_else(|| "1m".to_owned());
@@ -115,9 +117,9 @@ async fn fresh_seeds() {
     while Instant::now() < end {
         // A sequence of operations does not delete its topics, and accumulated topics slow the
         // cluster down. Start a new cluster after every 25 sequences.
-        let caller = start().await;
+        let (caller, standby) = tokio::join!(start(), start());
         for _ in (0..25).take_while(|_| Instant::now() < end) {
-            check(&caller, rand::random::<u32>().into()).await;
+            check_fresh(&caller, &standby, rand::random::<u32>().into()).await;
         }
     }
 }
@@ -136,13 +138,31 @@ async fn start() -> Caller {
     ))
 }
 
+async fn check_script(caller: &Caller, standby: Option<&Caller>, name: &str, script: &[Operation]) {
+    if let Err((count, error)) = Run::all(caller, standby, script).await {
+        assert!(
+            error.is::<Undecided>(),
+            "the script of {name} failed at operation {count}: {error:#}"
+        );
+    }
+}
+
+async fn check_fresh(caller: &Caller, standby: &Caller, seed: u64) {
+    let standby = seed.is_multiple_of(MIRRORED_SEED).then_some(standby);
+    check(caller, standby, seed).await;
+}
+
 /// Runs the operation sequence that `seed` generates, and returns the feature combinations that the
 /// run covered. Returns `None` if the run was abandoned because a request had an unknown outcome
 /// ([`Undecided`]).
-async fn check(caller: &Caller, seed: u64) -> Option<BTreeSet<&'static str>> {
+async fn check(
+    caller: &Caller,
+    standby: Option<&Caller>,
+    seed: u64,
+) -> Option<BTreeSet<&'static str>> {
     let mut operations = sequence(seed);
     let began = Instant::now();
-    match Run::all(caller, &operations).await {
+    match Run::all(caller, standby, &operations).await {
         Ok(reached) => {
             eprintln!(
                 "seed {seed} passed in {:.1?}, and reached {reached:?}",
@@ -157,7 +177,7 @@ async fn check(caller: &Caller, seed: u64) -> Option<BTreeSet<&'static str>> {
         Err((count, error)) => {
             eprintln!("seed {seed} failed at operation {count}: {error:#}\nshrinking the sequence");
             operations.truncate(count);
-            let (operations, error) = shrink(caller, operations, error).await;
+            let (operations, error) = shrink(caller, standby, operations, error).await;
             let lines: String = operations
                 .iter()
                 .map(|operation| format!("  {operation:?}\n"))
@@ -171,6 +191,7 @@ async fn check(caller: &Caller, seed: u64) -> Option<BTreeSet<&'static str>> {
 /// removal after which the sequence still fails.
 async fn shrink(
     caller: &Caller,
+    standby: Option<&Caller>,
     mut operations: Vec<Operation>,
     mut error: anyhow::Error,
 ) -> (Vec<Operation>, anyhow::Error) {
@@ -182,7 +203,7 @@ async fn shrink(
         while start < operations.len() && Instant::now() < end {
             let mut shorter = operations.clone();
             shorter.drain(start..operations.len().min(start + length));
-            match Run::all(caller, &shorter).await {
+            match Run::all(caller, standby, &shorter).await {
                 Err((count, failure)) if !failure.is::<Undecided>() => {
                     shorter.truncate(count);
                     operations = shorter;

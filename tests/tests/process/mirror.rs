@@ -1,7 +1,9 @@
 //! `pubsub mirror` between two clusters.
 
 mod access;
+mod backups;
 mod copying;
+mod partial_faults;
 mod promotion;
 mod stale;
 

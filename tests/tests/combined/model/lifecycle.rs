@@ -5,7 +5,7 @@ use super::operation::{Ending, Protocol, Verdict};
 use super::record::{Headers, Key, Payload, Sample};
 use super::run::{Run, TOPICS};
 use super::settings::HUGE_BYTES_MAX;
-use super::state::{Job, Position, Queue, Topic};
+use super::state::{Position, Queue, Topic};
 use crate::caller::{NO_BODY, items, until};
 use crate::kafka::Request;
 use anyhow::{Context, Result, ensure};
@@ -23,7 +23,7 @@ const INVALID_PARTITIONS: i16 = 37;
 pub(super) const POLICY_VIOLATION: i16 = 44;
 
 impl Run {
-    fn path(&self, topic: usize) -> String {
+    pub(super) fn path(&self, topic: usize) -> String {
         format!("/admin/topics/{}", self.topics[topic].name)
     }
 
@@ -415,10 +415,15 @@ impl Run {
         Ok(())
     }
 
-    /// Takes a backup, deletes all topics and groups, and restores them. The state must be
-    /// unchanged, except that jobs that were in flight are delivered again with the same attempt
-    /// number.
-    pub(super) async fn back_up_and_restore(&mut self) -> Result<()> {
+    /// Returns the topics that exist. A dead-letter topic is created with its first record.
+    pub(super) fn existing_topics(&self) -> Vec<usize> {
+        (0..self.topics.len())
+            .filter(|topic| !self.topics[*topic].partitions.is_empty())
+            .collect()
+    }
+
+    /// Finishes whatever the model could not predict in a backup or a mirror.
+    pub(super) async fn prepare_for_copy(&mut self) -> Result<()> {
         // Wait for the pending delayed record if its partition's log may end in transaction
         // markers. A restore keeps those markers only if the record is delivered before the backup,
         // and the model cannot predict whether it will be.
@@ -437,11 +442,17 @@ impl Run {
                 }
             }
         }
+        Ok(())
+    }
+
+    /// Takes a backup, deletes all topics and groups, and restores them. The state must be
+    /// unchanged, except that jobs that were in flight are delivered again with the same attempt
+    /// number.
+    pub(super) async fn back_up_and_restore(&mut self) -> Result<()> {
+        self.prepare_for_copy().await?;
         let directory = tempfile::tempdir_in(self.caller.cluster.dir())?;
         let backup = directory.path().join("backup").display().to_string();
-        let existing: Vec<_> = (0..self.topics.len())
-            .filter(|topic| !self.topics[*topic].partitions.is_empty())
-            .collect();
+        let existing = self.existing_topics();
         let names = existing
             .iter()
             .flat_map(|topic| ["--topic", &self.topics[*topic].name]);
@@ -511,18 +522,7 @@ impl Run {
             .positions()
             .into_iter()
             .any(|position| model.record(position).origin == Protocol::Kafka);
-        for queue in &mut model.queues {
-            for (position, job) in queue.jobs.clone() {
-                if let Job::InFlight { attempt, .. } = job {
-                    queue.set(
-                        position,
-                        Job::Waiting {
-                            next_attempt: attempt,
-                        },
-                    );
-                }
-            }
-        }
+        model.queues.iter_mut().for_each(Queue::return_in_flight);
         // A backup does not contain idempotency keys, so the restored topic has forgotten them.
         model.keyed.clear();
         model.grown = false;
@@ -554,7 +554,7 @@ impl Run {
         self.reach("a queue with open jobs is restored", has_open);
     }
 
-    async fn pubsub(&self, arguments: &[&str]) -> Result<()> {
+    pub(super) async fn pubsub(&self, arguments: &[&str]) -> Result<()> {
         let mut command = tokio::process::Command::new(binary("pubsub"));
         command
             .args(arguments)

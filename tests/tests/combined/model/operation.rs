@@ -212,6 +212,8 @@ pub(super) enum Action {
         kill: bool,
     },
     BackUpAndRestore,
+    /// Waits until the standby cluster has caught up, if the run has one.
+    AwaitMirror,
 }
 
 /// The source of random choices for generating operations. It also holds the topic and the queue

@@ -1,5 +1,6 @@
 //! One run of a sequence of model test operations. Each run has its own topics and groups.
 
+use super::mirroring::unmirrored_count;
 use super::operation::{Action, Ending, Operation, Protocol};
 use super::record::Expected;
 use super::state::{Queue, Topic};
@@ -7,7 +8,7 @@ use super::subscriptions::Followers;
 use super::transactions::Transaction;
 use crate::caller::{Caller, until};
 use crate::kafka::{RETRIABLE, Request, Response};
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use pubsub_core::kafka::Api;
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -32,6 +33,8 @@ impl std::fmt::Display for Undecided {
 
 pub(super) struct Run {
     pub(super) caller: Caller,
+    /// The cluster that mirrors the run's topics, until it is promoted.
+    pub(super) standby: Option<Caller>,
     /// The broker that receives the requests of the current operation.
     pub(super) via: u32,
     pub(super) topics: [Topic; 2 * TOPICS],
@@ -52,23 +55,30 @@ pub(super) struct Run {
 
 impl Run {
     /// Runs all operations. On success, returns the feature combinations that the run covered. On
-    /// failure, returns the number of operations that ran, and the error.
+    /// failure, returns the number of operations that ran, and the error. With a `standby`, the run
+    /// ends with a promotion, and its final check applies to that cluster.
     pub(super) async fn all(
         caller: &Caller,
+        standby: Option<&Caller>,
         operations: &[Operation],
     ) -> Result<BTreeSet<&'static str>, (usize, anyhow::Error)> {
-        let mut run = Self::new(caller.clone());
+        let mut run = Self::new(caller.clone(), standby.cloned());
         run.set_up().await.map_err(|error| (0, error))?;
-        for (count, operation) in (1..).zip(operations) {
-            run.apply(operation).await.map_err(|error| (count, error))?;
-        }
+
+        let (unmirrored, mirrored) = operations.split_at(unmirrored_count(operations));
+        run.apply_all(1, unmirrored).await?;
+        let _worker = run
+            .start_worker()
+            .map_err(|error| (unmirrored.len(), error))?;
+        run.apply_all(unmirrored.len() + 1, mirrored).await?;
+
         run.finish()
             .await
             .map_err(|error| (operations.len(), error.context("in the final check")))?;
         Ok(run.reached)
     }
 
-    fn new(caller: Caller) -> Self {
+    fn new(caller: Caller, standby: Option<Caller>) -> Self {
         static RUNS: AtomicU32 = AtomicU32::new(0);
         let prefix = format!("run{}", RUNS.fetch_add(1, Ordering::Relaxed));
         let queue = |index| Queue {
@@ -82,6 +92,7 @@ impl Run {
         };
         Self {
             caller,
+            standby,
             via: 1,
             topics: ["topic0", "topic1", "topic0.dead", "topic1.dead"].map(topic),
             group: format!("{prefix}-readers"),
@@ -110,6 +121,19 @@ impl Run {
                     .call(self.via, &format!("PATCH /groups/{group}"), &settings)
                     .await?;
             }
+        }
+        Ok(())
+    }
+
+    /// Applies operations, which are numbered from `first`. Returns the number of one that fails.
+    async fn apply_all(
+        &mut self,
+        first: usize,
+        operations: &[Operation],
+    ) -> Result<(), (usize, anyhow::Error)> {
+        for (count, operation) in (first..).zip(operations) {
+            let applied = self.apply(operation).await;
+            applied.map_err(|error| (count, error))?;
         }
         Ok(())
     }
@@ -201,11 +225,15 @@ impl Run {
             }
             Action::Restart { kill } => self.restart(kill).await,
             Action::BackUpAndRestore => self.back_up_and_restore().await,
+            Action::AwaitMirror => self.await_mirror().await,
         }
     }
 
     /// Finishes every job, and reads every record over both protocols.
     async fn finish(&mut self) -> Result<()> {
+        if let Some(standby) = self.standby.take() {
+            self.promote(standby).await.context("in the promotion")?;
+        }
         self.await_delayed().await?;
         self.end_transaction(Ending::Commit).await?;
         for topic in 0..TOPICS {

@@ -113,6 +113,17 @@ impl Queue {
         }
     }
 
+    /// Makes the jobs in flight wait for a delivery with the same attempt number, as they do in a
+    /// copy of the queue.
+    pub(super) fn return_in_flight(&mut self) {
+        for (position, job) in self.jobs.clone() {
+            if let Job::InFlight { attempt, .. } = job {
+                let next_attempt = attempt;
+                self.set(position, Job::Waiting { next_attempt });
+            }
+        }
+    }
+
     pub(super) fn clear(&mut self) {
         self.in_flight()
             .into_iter()

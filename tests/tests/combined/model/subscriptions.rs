@@ -189,7 +189,7 @@ impl Followers {
 
 impl Run {
     /// Returns a pattern that matches the run's topics, but not their dead-letter topics.
-    fn pattern(&self) -> String {
+    pub(super) fn pattern(&self) -> String {
         format!("{}-topic*", self.tenant)
     }
 
