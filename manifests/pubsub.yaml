@@ -435,6 +435,15 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       dnsConfig:
         options: [{name: ndots, value: "1"}, {name: timeout, value: "1"}, {name: attempts, value: "3"}]
+      tolerations:
+        - effect: NoExecute
+          key: node.kubernetes.io/not-ready
+          operator: Exists
+          tolerationSeconds: 10
+        - effect: NoExecute
+          key: node.kubernetes.io/unreachable
+          operator: Exists
+          tolerationSeconds: 10
       containers:
         - name: discovery
           image: pubsub:0.4.0

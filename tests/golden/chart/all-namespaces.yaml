@@ -473,6 +473,15 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       dnsConfig:
         options: [{name: ndots, value: "1"}, {name: timeout, value: "1"}, {name: attempts, value: "3"}]
+      tolerations:
+        - effect: NoExecute
+          key: node.kubernetes.io/not-ready
+          operator: Exists
+          tolerationSeconds: 10
+        - effect: NoExecute
+          key: node.kubernetes.io/unreachable
+          operator: Exists
+          tolerationSeconds: 10
       containers:
         - name: discovery
           image: pubsub:0.4.0
@@ -873,6 +882,15 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   dnsConfig:
     options: [{name: ndots, value: "1"}, {name: timeout, value: "1"}, {name: attempts, value: "3"}]
+  tolerations:
+    - effect: NoExecute
+      key: node.kubernetes.io/not-ready
+      operator: Exists
+      tolerationSeconds: 10
+    - effect: NoExecute
+      key: node.kubernetes.io/unreachable
+      operator: Exists
+      tolerationSeconds: 10
   containers:
     - name: topic
       image: pubsub:0.4.0
@@ -928,6 +946,15 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   dnsConfig:
     options: [{name: ndots, value: "1"}, {name: timeout, value: "1"}, {name: attempts, value: "3"}]
+  tolerations:
+    - effect: NoExecute
+      key: node.kubernetes.io/not-ready
+      operator: Exists
+      tolerationSeconds: 10
+    - effect: NoExecute
+      key: node.kubernetes.io/unreachable
+      operator: Exists
+      tolerationSeconds: 10
   containers:
     - name: publish
       image: pubsub:0.4.0
@@ -989,6 +1016,15 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   dnsConfig:
     options: [{name: ndots, value: "1"}, {name: timeout, value: "1"}, {name: attempts, value: "3"}]
+  tolerations:
+    - effect: NoExecute
+      key: node.kubernetes.io/not-ready
+      operator: Exists
+      tolerationSeconds: 10
+    - effect: NoExecute
+      key: node.kubernetes.io/unreachable
+      operator: Exists
+      tolerationSeconds: 10
   containers:
     - name: consume
       image: pubsub:0.4.0
@@ -1048,6 +1084,15 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   dnsConfig:
     options: [{name: ndots, value: "1"}, {name: timeout, value: "1"}, {name: attempts, value: "3"}]
+  tolerations:
+    - effect: NoExecute
+      key: node.kubernetes.io/not-ready
+      operator: Exists
+      tolerationSeconds: 10
+    - effect: NoExecute
+      key: node.kubernetes.io/unreachable
+      operator: Exists
+      tolerationSeconds: 10
   containers:
     - name: check
       image: pubsub:0.4.0

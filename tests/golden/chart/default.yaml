@@ -469,6 +469,15 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       dnsConfig:
         options: [{name: ndots, value: "1"}, {name: timeout, value: "1"}, {name: attempts, value: "3"}]
+      tolerations:
+        - effect: NoExecute
+          key: node.kubernetes.io/not-ready
+          operator: Exists
+          tolerationSeconds: 10
+        - effect: NoExecute
+          key: node.kubernetes.io/unreachable
+          operator: Exists
+          tolerationSeconds: 10
       containers:
         - name: discovery
           image: pubsub:0.4.0
@@ -822,6 +831,15 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   dnsConfig:
     options: [{name: ndots, value: "1"}, {name: timeout, value: "1"}, {name: attempts, value: "3"}]
+  tolerations:
+    - effect: NoExecute
+      key: node.kubernetes.io/not-ready
+      operator: Exists
+      tolerationSeconds: 10
+    - effect: NoExecute
+      key: node.kubernetes.io/unreachable
+      operator: Exists
+      tolerationSeconds: 10
   containers:
     - name: topic
       image: pubsub:0.4.0
@@ -877,6 +895,15 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   dnsConfig:
     options: [{name: ndots, value: "1"}, {name: timeout, value: "1"}, {name: attempts, value: "3"}]
+  tolerations:
+    - effect: NoExecute
+      key: node.kubernetes.io/not-ready
+      operator: Exists
+      tolerationSeconds: 10
+    - effect: NoExecute
+      key: node.kubernetes.io/unreachable
+      operator: Exists
+      tolerationSeconds: 10
   containers:
     - name: publish
       image: pubsub:0.4.0
@@ -938,6 +965,15 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   dnsConfig:
     options: [{name: ndots, value: "1"}, {name: timeout, value: "1"}, {name: attempts, value: "3"}]
+  tolerations:
+    - effect: NoExecute
+      key: node.kubernetes.io/not-ready
+      operator: Exists
+      tolerationSeconds: 10
+    - effect: NoExecute
+      key: node.kubernetes.io/unreachable
+      operator: Exists
+      tolerationSeconds: 10
   containers:
     - name: consume
       image: pubsub:0.4.0
@@ -997,6 +1033,15 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   dnsConfig:
     options: [{name: ndots, value: "1"}, {name: timeout, value: "1"}, {name: attempts, value: "3"}]
+  tolerations:
+    - effect: NoExecute
+      key: node.kubernetes.io/not-ready
+      operator: Exists
+      tolerationSeconds: 10
+    - effect: NoExecute
+      key: node.kubernetes.io/unreachable
+      operator: Exists
+      tolerationSeconds: 10
   containers:
     - name: check
       image: pubsub:0.4.0

@@ -1692,6 +1692,14 @@ spec:
         - effect: NoSchedule
           key: brokers
           operator: Exists
+        - effect: NoExecute
+          key: node.kubernetes.io/not-ready
+          operator: Exists
+          tolerationSeconds: 10
+        - effect: NoExecute
+          key: node.kubernetes.io/unreachable
+          operator: Exists
+          tolerationSeconds: 10
       containers:
         - name: discovery
           image: pubsub:0.2.0
@@ -2562,6 +2570,14 @@ spec:
     - effect: NoSchedule
       key: brokers
       operator: Exists
+    - effect: NoExecute
+      key: node.kubernetes.io/not-ready
+      operator: Exists
+      tolerationSeconds: 10
+    - effect: NoExecute
+      key: node.kubernetes.io/unreachable
+      operator: Exists
+      tolerationSeconds: 10
   containers:
     - name: topic
       image: pubsub:0.2.0
@@ -2620,6 +2636,14 @@ spec:
     - effect: NoSchedule
       key: brokers
       operator: Exists
+    - effect: NoExecute
+      key: node.kubernetes.io/not-ready
+      operator: Exists
+      tolerationSeconds: 10
+    - effect: NoExecute
+      key: node.kubernetes.io/unreachable
+      operator: Exists
+      tolerationSeconds: 10
   containers:
     - name: publish
       image: pubsub:0.2.0
@@ -2684,6 +2708,14 @@ spec:
     - effect: NoSchedule
       key: brokers
       operator: Exists
+    - effect: NoExecute
+      key: node.kubernetes.io/not-ready
+      operator: Exists
+      tolerationSeconds: 10
+    - effect: NoExecute
+      key: node.kubernetes.io/unreachable
+      operator: Exists
+      tolerationSeconds: 10
   containers:
     - name: consume
       image: pubsub:0.2.0
@@ -2746,6 +2778,14 @@ spec:
     - effect: NoSchedule
       key: brokers
       operator: Exists
+    - effect: NoExecute
+      key: node.kubernetes.io/not-ready
+      operator: Exists
+      tolerationSeconds: 10
+    - effect: NoExecute
+      key: node.kubernetes.io/unreachable
+      operator: Exists
+      tolerationSeconds: 10
   containers:
     - name: check
       image: pubsub:0.2.0

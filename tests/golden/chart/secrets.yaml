@@ -471,6 +471,15 @@ spec:
         - name: registry
       dnsConfig:
         options: [{name: ndots, value: "1"}, {name: timeout, value: "1"}, {name: attempts, value: "3"}]
+      tolerations:
+        - effect: NoExecute
+          key: node.kubernetes.io/not-ready
+          operator: Exists
+          tolerationSeconds: 10
+        - effect: NoExecute
+          key: node.kubernetes.io/unreachable
+          operator: Exists
+          tolerationSeconds: 10
       containers:
         - name: discovery
           image: registry.example/pubsub@sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef
@@ -842,6 +851,15 @@ spec:
     - name: registry
   dnsConfig:
     options: [{name: ndots, value: "1"}, {name: timeout, value: "1"}, {name: attempts, value: "3"}]
+  tolerations:
+    - effect: NoExecute
+      key: node.kubernetes.io/not-ready
+      operator: Exists
+      tolerationSeconds: 10
+    - effect: NoExecute
+      key: node.kubernetes.io/unreachable
+      operator: Exists
+      tolerationSeconds: 10
   containers:
     - name: topic
       image: registry.example/pubsub@sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef
@@ -900,6 +918,15 @@ spec:
     - name: registry
   dnsConfig:
     options: [{name: ndots, value: "1"}, {name: timeout, value: "1"}, {name: attempts, value: "3"}]
+  tolerations:
+    - effect: NoExecute
+      key: node.kubernetes.io/not-ready
+      operator: Exists
+      tolerationSeconds: 10
+    - effect: NoExecute
+      key: node.kubernetes.io/unreachable
+      operator: Exists
+      tolerationSeconds: 10
   containers:
     - name: publish
       image: registry.example/pubsub@sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef
@@ -964,6 +991,15 @@ spec:
     - name: registry
   dnsConfig:
     options: [{name: ndots, value: "1"}, {name: timeout, value: "1"}, {name: attempts, value: "3"}]
+  tolerations:
+    - effect: NoExecute
+      key: node.kubernetes.io/not-ready
+      operator: Exists
+      tolerationSeconds: 10
+    - effect: NoExecute
+      key: node.kubernetes.io/unreachable
+      operator: Exists
+      tolerationSeconds: 10
   containers:
     - name: consume
       image: registry.example/pubsub@sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef
@@ -1026,6 +1062,15 @@ spec:
     - name: registry
   dnsConfig:
     options: [{name: ndots, value: "1"}, {name: timeout, value: "1"}, {name: attempts, value: "3"}]
+  tolerations:
+    - effect: NoExecute
+      key: node.kubernetes.io/not-ready
+      operator: Exists
+      tolerationSeconds: 10
+    - effect: NoExecute
+      key: node.kubernetes.io/unreachable
+      operator: Exists
+      tolerationSeconds: 10
   containers:
     - name: check
       image: registry.example/pubsub@sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef

@@ -176,6 +176,15 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       dnsConfig:
         options: [{name: ndots, value: "1"}, {name: timeout, value: "1"}, {name: attempts, value: "3"}]
+      tolerations:
+        - effect: NoExecute
+          key: node.kubernetes.io/not-ready
+          operator: Exists
+          tolerationSeconds: 10
+        - effect: NoExecute
+          key: node.kubernetes.io/unreachable
+          operator: Exists
+          tolerationSeconds: 10
       containers:
         - name: discovery
           image: pubsub:0.4.0
@@ -434,6 +443,15 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   dnsConfig:
     options: [{name: ndots, value: "1"}, {name: timeout, value: "1"}, {name: attempts, value: "3"}]
+  tolerations:
+    - effect: NoExecute
+      key: node.kubernetes.io/not-ready
+      operator: Exists
+      tolerationSeconds: 10
+    - effect: NoExecute
+      key: node.kubernetes.io/unreachable
+      operator: Exists
+      tolerationSeconds: 10
   containers:
     - name: topic
       image: pubsub:0.4.0
@@ -489,6 +507,15 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   dnsConfig:
     options: [{name: ndots, value: "1"}, {name: timeout, value: "1"}, {name: attempts, value: "3"}]
+  tolerations:
+    - effect: NoExecute
+      key: node.kubernetes.io/not-ready
+      operator: Exists
+      tolerationSeconds: 10
+    - effect: NoExecute
+      key: node.kubernetes.io/unreachable
+      operator: Exists
+      tolerationSeconds: 10
   containers:
     - name: publish
       image: pubsub:0.4.0
@@ -550,6 +577,15 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   dnsConfig:
     options: [{name: ndots, value: "1"}, {name: timeout, value: "1"}, {name: attempts, value: "3"}]
+  tolerations:
+    - effect: NoExecute
+      key: node.kubernetes.io/not-ready
+      operator: Exists
+      tolerationSeconds: 10
+    - effect: NoExecute
+      key: node.kubernetes.io/unreachable
+      operator: Exists
+      tolerationSeconds: 10
   containers:
     - name: consume
       image: pubsub:0.4.0
@@ -609,6 +645,15 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   dnsConfig:
     options: [{name: ndots, value: "1"}, {name: timeout, value: "1"}, {name: attempts, value: "3"}]
+  tolerations:
+    - effect: NoExecute
+      key: node.kubernetes.io/not-ready
+      operator: Exists
+      tolerationSeconds: 10
+    - effect: NoExecute
+      key: node.kubernetes.io/unreachable
+      operator: Exists
+      tolerationSeconds: 10
   containers:
     - name: check
       image: pubsub:0.4.0
