@@ -27,11 +27,11 @@
 {{- if lt $founders $installed -}}
 {{- fail (printf "broker.founders is %d, but this cluster was created with %d voters: remove broker.founders, or set it to %d" $founders $installed $installed) -}}
 {{- end -}}
-{{- if and (eq $installed 0) (gt $founders $replicas) (gt $replicas 0) .Release.IsInstall -}}
-{{- fail (printf "broker.founders is %d, but broker.replicaCount is %d: a new cluster starts only when that many brokers are running; lower broker.founders or raise broker.replicaCount" $founders $replicas) -}}
-{{- end -}}
-{{- if and (gt $installed 0) (gt $founders $installed) (gt $founders $replicas) (gt $replicas 0) -}}
-{{- fail (printf "broker.founders is %d, but broker.replicaCount is %d: voters are added only when all of them run, and their number can never be lowered again; lower broker.founders or raise broker.replicaCount" $founders $replicas) -}}
+{{- $new := and (eq $installed 0) .Release.IsInstall -}}
+{{- $growing := and (gt $installed 0) (gt $founders $installed) -}}
+{{- if and (or $new $growing) (gt $founders $replicas) (gt $replicas 0) -}}
+{{- $why := $new | ternary "a new cluster starts only when that many brokers are running" "voters are added only when all of them run, and their number can never be lowered again" -}}
+{{- fail (printf "broker.founders is %d, but broker.replicaCount is %d: %s; lower broker.founders or raise broker.replicaCount" $founders $replicas $why) -}}
 {{- end -}}
 {{- if and (gt $replicas 0) (le (mul 2 $replicas) $installed) -}}
 {{- fail (printf "broker.replicaCount is %d, but this cluster has %d voters, and electing a controller requires more than half of them; use %d or more" $replicas $installed (add 1 (div $installed 2))) -}}

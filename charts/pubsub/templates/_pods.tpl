@@ -38,6 +38,24 @@ priorityClassName: {{ . }}
 {{- end }}
 {{- end -}}
 
+{{/* Placement of pods that can start on another node at once. Takes the component's values. By default, Kubernetes replaces the pods
+of a lost node only after five minutes, during which statuses and mirrors would be stale, and a broker with a new volume could not
+look up the others. A toleration in the values that covers the same taint takes precedence. */}}
+{{- define "pubsub.statelessPlacement" -}}
+{{- $placement := deepCopy . -}}
+{{- $tolerations := $placement.tolerations | default list -}}
+{{- range $taint := list "node.kubernetes.io/not-ready" "node.kubernetes.io/unreachable" -}}
+{{- $covered := false -}}
+{{- range $placement.tolerations -}}
+{{- if and (eq (.key | default $taint) $taint) (eq (.effect | default "NoExecute") "NoExecute") -}}{{- $covered = true -}}{{- end -}}
+{{- end -}}
+{{- if not $covered -}}
+{{- $tolerations = append $tolerations (dict "key" $taint "operator" "Exists" "effect" "NoExecute" "tolerationSeconds" 10) -}}
+{{- end -}}
+{{- end -}}
+{{ include "pubsub.placement" (set $placement "tolerations" $tolerations) }}
+{{- end -}}
+
 {{- define "pubsub.pullSecrets" -}}
 {{- with .Values.imagePullSecrets }}
 imagePullSecrets: {{- toYaml . | nindent 2 }}
@@ -51,10 +69,12 @@ dnsConfig:
   options: [{name: ndots, value: "1"}, {name: timeout, value: "1"}, {name: attempts, value: "3"}]
 {{- end -}}
 
-{{/* Gives the variable cluster-secret its generated value. Without auth.existingSecret, pubsub.secretEnv needs this. */}}
+{{/* Gives the variable cluster-secret its generated value, which pubsub.secretEnv needs. Empty with auth.existingSecret. */}}
 {{- define "pubsub.secretEnvFrom" -}}
+{{- if not .Values.auth.existingSecret -}}
 envFrom:
   - secretRef: {name: {{ include "pubsub.clusterSecret" . }}}
+{{- end -}}
 {{- end -}}
 
 {{/* Signs requests to other processes, and lets programs in these pods do everything.

@@ -58,9 +58,7 @@ spec:
               imagePullPolicy: {{ .Values.image.pullPolicy }}
               command: [/pubsub]
               args: [backup, {{ quote $destination }}, --report{{ with $backup.keep }}, --keep, {{ quote . }}{{ end }}]
-              {{- if not .Values.auth.existingSecret }}
-              {{- include "pubsub.secretEnvFrom" . | nindent 14 }}
-              {{- end }}
+              {{- with include "pubsub.secretEnvFrom" . }}{{ . | nindent 14 }}{{ end }}
               env: {{- include "pubsub.env" (dict "root" . "component" "backup" "own" (include "pubsub.backupEnv" .)) | nindent 16 }}
               terminationMessagePolicy: FallbackToLogsOnError
               resources: {{- toYaml $backup.resources | nindent 16 }}

@@ -29,7 +29,7 @@ spec:
       enableServiceLinks: false
       securityContext: {{- include "pubsub.podSecurityContext" . | nindent 8 }}
       {{- with include "pubsub.pullSecrets" . }}{{ trim . | nindent 6 }}{{ end }}
-      {{- include "pubsub.operatorPlacement" . | trim | nindent 6 }}
+      {{- include "pubsub.statelessPlacement" .Values.operator | trim | nindent 6 }}
       containers:
         - name: gate
           image: {{ include "pubsub.image" . }}

@@ -73,9 +73,7 @@ spec:
           image: {{ include "pubsub.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [/pubsub-broker]
-          {{- if not .Values.auth.existingSecret }}
-          {{- include "pubsub.secretEnvFrom" . | nindent 10 }}
-          {{- end }}
+          {{- with include "pubsub.secretEnvFrom" . }}{{ . | nindent 10 }}{{ end }}
           env: {{- include "pubsub.env" (dict "root" . "component" "broker" "own" (include "pubsub.brokerEnv" .)) | nindent 12 }}
           ports:
             - {name: http, containerPort: 8080}

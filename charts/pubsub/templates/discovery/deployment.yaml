@@ -36,9 +36,7 @@ spec:
           image: {{ include "pubsub.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [/pubsub-discovery]
-          {{- if not .Values.auth.existingSecret }}
-          {{- include "pubsub.secretEnvFrom" . | nindent 10 }}
-          {{- end }}
+          {{- with include "pubsub.secretEnvFrom" . }}{{ . | nindent 10 }}{{ end }}
           env: {{- include "pubsub.env" (dict "root" . "component" "discovery" "own" (include "pubsub.discoveryEnv" .)) | nindent 12 }}
           ports:
             - {name: http, containerPort: 9090}

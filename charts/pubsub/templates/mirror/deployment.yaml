@@ -62,9 +62,7 @@ spec:
             {{- range $mirror.extraArgs }}
             - {{ quote . }}
             {{- end }}
-          {{- if not .Values.auth.existingSecret }}
-          {{- include "pubsub.secretEnvFrom" . | nindent 10 }}
-          {{- end }}
+          {{- with include "pubsub.secretEnvFrom" . }}{{ . | nindent 10 }}{{ end }}
           env: {{- include "pubsub.env" (dict "root" . "component" "mirror" "own" (include "pubsub.mirrorEnv" .)) | nindent 12 }}
           terminationMessagePolicy: FallbackToLogsOnError
           resources: {{- toYaml $mirror.resources | nindent 12 }}

@@ -64,28 +64,6 @@ because whoever upgrades it may lack cluster-wide rights.
 - {name: PUBSUB_WATCH, value: {{ has "all" .watched | ternary "all" (join "," .watched) | quote }}}
 {{- end -}}
 
-{{- define "pubsub.operatorPlacement" -}}
-{{ include "pubsub.statelessPlacement" .Values.operator }}
-{{- end -}}
-
-{{/* Placement of pods that can start on another node at once. Takes the component's values. By default, Kubernetes replaces the pods
-of a lost node only after five minutes, during which statuses and mirrors would be stale, and a broker with a new volume could not
-look up the others. A toleration in the values that covers the same taint takes precedence. */}}
-{{- define "pubsub.statelessPlacement" -}}
-{{- $placement := deepCopy . -}}
-{{- $tolerations := $placement.tolerations | default list -}}
-{{- range $taint := list "node.kubernetes.io/not-ready" "node.kubernetes.io/unreachable" -}}
-{{- $covered := false -}}
-{{- range $placement.tolerations -}}
-{{- if and (eq (.key | default $taint) $taint) (eq (.effect | default "NoExecute") "NoExecute") -}}{{- $covered = true -}}{{- end -}}
-{{- end -}}
-{{- if not $covered -}}
-{{- $tolerations = append $tolerations (dict "key" $taint "operator" "Exists" "effect" "NoExecute" "tolerationSeconds" 10) -}}
-{{- end -}}
-{{- end -}}
-{{ include "pubsub.placement" (set $placement "tolerations" $tolerations) }}
-{{- end -}}
-
 {{/* A duration such as 5m in seconds. */}}
 {{- define "pubsub.seconds" -}}
 {{- $number := regexFind "^[0-9]+" . | int -}}

@@ -22,15 +22,13 @@ spec:
       enableServiceLinks: false
       securityContext: {{- include "pubsub.podSecurityContext" . | nindent 8 }}
       {{- with include "pubsub.pullSecrets" . }}{{ trim . | nindent 6 }}{{ end }}
-      {{- include "pubsub.operatorPlacement" . | trim | nindent 6 }}
+      {{- include "pubsub.statelessPlacement" .Values.operator | trim | nindent 6 }}
       containers:
         - name: operator
           image: {{ include "pubsub.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [/pubsub-operator, run]
-          {{- if not .Values.auth.existingSecret }}
-          {{- include "pubsub.secretEnvFrom" . | nindent 10 }}
-          {{- end }}
+          {{- with include "pubsub.secretEnvFrom" . }}{{ . | nindent 10 }}{{ end }}
           env: {{- include "pubsub.env" (dict "root" . "component" "operator" "own" (include "pubsub.operatorEnv" .)) | nindent 12 }}
           ports:
             - {name: metrics, containerPort: 8090}

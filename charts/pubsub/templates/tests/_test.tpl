@@ -38,9 +38,7 @@ spec:
       command: [/pubsub]
       args: {{- toYaml .args | nindent 8 }}
       {{- if ne (include "pubsub.authMode" $root) "off" }}
-      {{- if not $root.Values.auth.existingSecret }}
-      {{- include "pubsub.secretEnvFrom" $root | nindent 6 }}
-      {{- end }}
+      {{- with include "pubsub.secretEnvFrom" $root }}{{ . | nindent 6 }}{{ end }}
       env: {{- include "pubsub.secretEnv" $root | nindent 8 }}
       {{- end }}
       resources:
