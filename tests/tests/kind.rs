@@ -61,6 +61,8 @@ async fn release() -> Held<'static> {
         *place = Some(Release::install(NAMESPACE, &[]).await);
     }
     let release = Arc::clone(place.as_ref().unwrap());
+    // An earlier test may have failed after it replaced the ticket or rotated the cluster secret.
+    release.show_ticket().await;
     release.wait_ready().await;
     Held {
         _place: place,

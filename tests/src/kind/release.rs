@@ -175,10 +175,7 @@ impl Release {
         self.begin_upgrade(arguments)
             .await
             .expect("helm upgrades the release");
-        self.namespace
-            .rolled_out("statefulset/pubsub-broker", ROLL_DEADLINE)
-            .await;
-        self.wait_ready().await;
+        self.wait_rolled_out().await;
     }
 
     /// Upgrades the release with `--reuse-values`, without waiting for the rollout.
@@ -202,13 +199,17 @@ impl Release {
     /// # Panics
     /// When the rollback fails.
     pub async fn roll_back(&self) {
-        let namespace = &self.namespace;
-        Call::of("helm", ["-n", &namespace.name, "rollback", "pubsub"])
+        Call::of("helm", ["-n", &self.namespace.name, "rollback", "pubsub"])
             .within(ROLL_DEADLINE)
             .run()
             .await
             .expect("helm rolls the release back");
-        namespace
+        self.wait_rolled_out().await;
+    }
+
+    /// Waits until every broker runs the current revision and is ready.
+    async fn wait_rolled_out(&self) {
+        self.namespace
             .rolled_out("statefulset/pubsub-broker", ROLL_DEADLINE)
             .await;
         self.wait_ready().await;
