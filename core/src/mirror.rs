@@ -8,6 +8,7 @@ pub mod delayed;
 pub mod described;
 pub mod wire;
 
+use crate::ids::Offset;
 use serde::{Deserialize, Serialize};
 
 /// The maximum length of the problem that a worker reports, in bytes. It is stored in the image.
@@ -70,7 +71,6 @@ pub struct Origin {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Predecessor {
     pub origin: Origin,
-    /// A Kafka topic has no generation, so this is the sum of its log ends.
     pub generation: u64,
 }
 
@@ -102,6 +102,10 @@ pub struct Mirroring {
     pub generation: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub predecessor: Option<Predecessor>,
+    /// Each partition's log end at a planned promotion, if the source was Kafka. That cannot be
+    /// frozen, so it is no predecessor, and may get records that this topic lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub copied_ends: Vec<Offset>,
     /// When a frozen topic was frozen, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub frozen_ms: Option<i64>,
@@ -140,7 +144,7 @@ impl Mirroring {
     pub fn bytes(&self) -> usize {
         let problem = self.following.as_ref().and_then(|it| it.problem.as_ref());
         let fixed = if self.is_unused() { 0 } else { 500 };
-        fixed + problem.map_or(0, String::len)
+        fixed + problem.map_or(0, String::len) + 12 * self.copied_ends.len()
     }
 
     /// Returns the state as the API shows it at the time `now_ms`.

@@ -55,6 +55,7 @@ pub(crate) async fn list(service: &Service, cx: &Context, all: bool) -> ServiceR
                 config: entry.config.clone(),
             },
             mirror: entry.mirroring.status(now_ms),
+            copied_ends: entry.mirroring.copied_ends.clone(),
         })
         .collect();
     topics.sort_unstable_by(|one, other| one.name.cmp(&other.name));

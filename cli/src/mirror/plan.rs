@@ -423,13 +423,7 @@ pub(super) fn stamp_of(targets: &Listing) -> u64 {
 
 /// Returns a position for each partition of one of the target's topics.
 pub(super) fn positions_of(topic: &ListedTopic) -> Vec<Position> {
-    let position = |partition| Position {
-        topic: topic.name.clone(),
-        topic_id: None,
-        partition,
-        from: 0,
-    };
-    (0..topic.settings.partitions).map(position).collect()
+    Position::starts(&topic.name, None, 0..topic.settings.partitions)
 }
 
 async fn check_unused(

@@ -288,15 +288,16 @@ fn warn_of_omissions(plan: &Plan) {
 }
 
 fn promotion_of(link: &Link, ends: &Ends, is_kafka: bool) -> ModeChange {
-    let source_generation = if is_kafka {
-        let copied = promoted(link, ends).ends.into_iter().flatten();
-        Some(copied.fold(0, u64::saturating_add))
+    let copied_ends = if is_kafka {
+        let copied = promoted(link, ends).ends.into_iter();
+        copied.map(Option::unwrap_or_default).collect()
     } else {
-        Some(link.source_generation).filter(|generation| *generation > 0)
+        Vec::new()
     };
     let action = Action::Promote {
         generation: Some(link.generation),
-        source_generation,
+        source_generation: Some(link.source_generation).filter(|generation| *generation > 0),
+        copied_ends,
     };
     ModeChange {
         topic: link.name.clone(),
@@ -357,6 +358,7 @@ async fn force(target: &Cluster, selection: Selection) -> Result<Vec<Promoted>, 
     let action = Action::Promote {
         generation: None,
         source_generation: None,
+        copied_ends: Vec::new(),
     };
     let mut changes = for_each(&names, &action);
     changes.extend(for_each(&reserved, &Action::Release));

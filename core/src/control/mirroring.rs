@@ -4,7 +4,7 @@ use super::change::{Change, changed, conflict, invalid, lead, not_internal, ours
 use super::image::{Image, Op, TopicConfig, TopicEntry};
 use super::{Extras, Refusal, topics};
 use crate::feature::Feature;
-use crate::ids::{TopicId, TopicName, TopicPartition};
+use crate::ids::{Offset, TopicId, TopicName, TopicPartition};
 use crate::mirror::wire::{Action, Follow, ModeChange, Report, TopicSettings};
 use crate::mirror::{
     Following, Mirroring, Mode, Origin, PROBLEM_BYTES_MAX, Predecessor, RESERVED_GENERATION,
@@ -98,7 +98,8 @@ pub(super) fn change(
         Action::Promote {
             generation,
             source_generation,
-        } => promote(entry, *generation, *source_generation)?,
+            copied_ends,
+        } => promote(entry, *generation, *source_generation, copied_ends)?,
     };
 
     ops.extend(store(topic, entry, mirroring));
@@ -233,6 +234,7 @@ fn new_mirror(follow: &Follow, frozen_ms: Option<i64>, now_ms: i64) -> Mirroring
         mode: Mode::Mirror,
         generation: follow.generation,
         predecessor: None,
+        copied_ends: Vec::new(),
         frozen_ms: None,
         following: Some(Box::new(following)),
     }
@@ -372,7 +374,15 @@ fn promote(
     entry: &TopicEntry,
     generation: Option<u64>,
     source_generation: Option<u64>,
+    copied_ends: &[Offset],
 ) -> Result<Mirroring, Refusal> {
+    if copied_ends.len() > entry.partitions.len() {
+        return Err(invalid(format!(
+            "topic {} has fewer partitions than copied ends",
+            entry.name
+        )));
+    }
+
     let mut promoted = enter(entry, Mode::Writable, Mode::Mirror, None)?;
 
     if let Some(generation) = generation
@@ -383,6 +393,7 @@ fn promote(
         promoted.predecessor = source
             .zip(source_generation)
             .map(|(origin, generation)| Predecessor { origin, generation });
+        promoted.copied_ends = copied_ends.to_vec();
     }
     Ok(promoted)
 }
@@ -440,6 +451,7 @@ fn wrong_mode(entry: &TopicEntry, wish: &str) -> Refusal {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::control::fixture;
 
     const DAY_MS: i64 = 86_400_000;
 
@@ -466,6 +478,23 @@ mod tests {
 
     fn warning(mirror: &Mirroring, now_ms: i64) -> Option<String> {
         mirror.status(now_ms).copy?.warning("t")
+    }
+
+    #[test]
+    fn only_the_first_promotion_stores_the_copied_ends() {
+        let image = fixture::done(&fixture::image(1), &[fixture::add_topic("t", 1, &[1])]);
+        let name = TopicName::try_from("t").unwrap();
+        let (_, entry) = image.topic_by_name(&name).unwrap();
+        let mut entry = TopicEntry::clone(entry);
+        entry.mirroring = new_mirror(&follow(false), None, 0);
+        assert!(promote(&entry, Some(1), None, &[7, 8]).is_err());
+
+        entry.mirroring = promote(&entry, Some(1), None, &[7]).unwrap();
+        assert_eq!(entry.mirroring.copied_ends, [7]);
+        assert_eq!(entry.mirroring.predecessor, None);
+
+        let repeated = promote(&entry, Some(1), None, &[9]).unwrap();
+        assert_eq!(repeated, entry.mirroring);
     }
 
     #[test]

@@ -51,6 +51,10 @@ pub struct ListedTopic {
     pub id: TopicId,
     pub settings: TopicSettings,
     pub mirror: Status,
+    /// See [`super::Mirroring::copied_ends`]. They would bloat the status, which every list of
+    /// topics in the console repeats.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub copied_ends: Vec<Offset>,
 }
 
 /// The body of `POST /admin/mirrors`.
@@ -95,6 +99,9 @@ pub enum Action {
         generation: Option<u64>,
         /// The generation of the frozen source. See [`Predecessor`].
         source_generation: Option<u64>,
+        /// See [`super::Mirroring::copied_ends`].
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        copied_ends: Vec<Offset>,
     },
 }
 
@@ -176,6 +183,23 @@ pub struct Position {
     pub topic_id: Option<String>,
     pub partition: u32,
     pub from: Offset,
+}
+
+impl Position {
+    /// Returns a position at offset 0 for each of the partitions.
+    pub fn starts(
+        topic: &TopicName,
+        topic_id: Option<&str>,
+        partitions: impl Iterator<Item = u32>,
+    ) -> Vec<Self> {
+        let start = |partition| Self {
+            topic: topic.clone(),
+            topic_id: topic_id.map(str::to_owned),
+            partition,
+            from: 0,
+        };
+        partitions.map(start).collect()
+    }
 }
 
 /// The offsets that accompany the exported batches of a partition.

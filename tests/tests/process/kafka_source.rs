@@ -172,14 +172,21 @@ async fn a_migration_keeps_offsets_drops_aborted_records_and_waits_for_the_group
     let quiet = promote_again().await;
     assert!(quiet.status.success(), "{quiet:?}");
 
+    // The target's own records must not hide Kafka's.
+    let publish = format!("{}/topics/{name}/publish?partition=0", target.url(1));
+    let own = json!({"records": [{"value": 1}, {"value": 2}]});
+    let published = Http::new().post_json(&publish, &own).await.unwrap();
+    assert!(published.status < 300, "{published}");
+
     write(&mut producer, name, "late").await;
     let late = promote_again().await;
     let text = String::from_utf8_lossy(&late.stderr);
     assert_eq!(late.status.code(), Some(1), "{text}");
-    assert!(
-        text.contains(&format!("6 offset(s) of topic {name}")),
-        "{text}"
-    );
+    for (partition, (_, end)) in copied.iter().enumerate() {
+        let last = end + 1;
+        let missing = format!("topic {name}, partition {partition}, offsets {end} to {last}");
+        assert!(text.contains(&missing), "{text}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

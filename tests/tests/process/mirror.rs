@@ -3,6 +3,7 @@
 mod access;
 mod backups;
 mod copying;
+mod export;
 mod partial_faults;
 mod promotion;
 mod stale;

@@ -72,12 +72,7 @@ async fn observe(
     for name in topics {
         let topic = layout.topics.get(name.as_str());
         let topic = topic.ok_or_else(|| Error::Failed(format!("Kafka has no topic {name}")))?;
-        positions.extend(topic.leaders.keys().map(|partition| Position {
-            topic: name.clone(),
-            topic_id: None,
-            partition: *partition,
-            from: 0,
-        }));
+        positions.extend(Position::starts(name, None, topic.leaders.keys().copied()));
     }
 
     for chunk in positions.chunks(ITEMS_MAX) {
