@@ -44,11 +44,15 @@ Examples:
   pubsub mirror promote --force --brokers http://standby:8081
 
 A planned promotion freezes the source's topics, copies the remainder, and makes the mirrors writable. It loses
-nothing, and can be repeated if it is interrupted. Afterwards, restart the clients with the new address.";
+nothing, and can be repeated if it is interrupted. Afterwards, restart the clients with the new address.
+Apache Kafka cannot be frozen: stop its clients first, because what they write afterwards is not copied.";
 
 const STATUS_EXAMPLES: &str = "\
 Example:
-  pubsub mirror status --brokers http://standby:8081";
+  pubsub mirror status --brokers http://standby:8081
+
+The command does not contact the source. If a topic is missing or is not a mirror, the output of
+`pubsub mirror run` says why.";
 
 const UNFREEZE_EXAMPLES: &str = "\
 Example:
@@ -66,7 +70,7 @@ pub(crate) enum MirrorCommand {
     /// Switch over: make mirrors writable
     #[command(after_help = PROMOTE_EXAMPLES)]
     Promote(promote::PromoteArgs),
-    /// Show the mirrors and frozen topics of a cluster, and how current each mirror is
+    /// Show how current each mirror is, and which topics are frozen, promoted or not mirrors
     #[command(after_help = STATUS_EXAMPLES)]
     Status(status::StatusArgs),
     /// Make a source's topics writable again after an abandoned promotion

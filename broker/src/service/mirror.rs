@@ -18,6 +18,7 @@ use pubsub_core::mirror::wire::{
 use pubsub_core::mirror::{CopyStatus, Status};
 use pubsub_core::partition::{ReplicaView, Role};
 use pubsub_core::peer::Change;
+use pubsub_core::wire::error::Detail;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -149,8 +150,15 @@ fn leader_view(service: &Service, image: &Image, at: TopicPartition) -> ServiceR
         .ok_or_else(no_leader)
 }
 
+/// Leaves out the place of an invalid value, because the user did not write the request.
 fn outcome<T>(result: ServiceResult<T>) -> Outcome<T> {
-    result.map_err(|error| error.0.detail.to_string())
+    result.map_err(|error| match &error.0.detail {
+        Detail::Fields(fields) => {
+            let messages: Vec<_> = fields.iter().map(|field| field.msg.as_str()).collect();
+            messages.join("; ")
+        }
+        Detail::Text(text) | Detail::Topic { message: text, .. } => text.clone(),
+    })
 }
 
 fn no_leader() -> ServiceError {

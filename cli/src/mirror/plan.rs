@@ -4,7 +4,7 @@ use super::cluster::Cluster;
 use super::content::SourceTopic;
 use super::selection::Selection;
 use super::source::Source;
-use super::takeover::Takeover;
+use super::takeover::{Findings, Takeover};
 use crate::exit::Failure;
 use crate::output::list;
 use pubsub_core::control::mirrored_config;
@@ -15,6 +15,7 @@ use pubsub_core::mirror::wire::{
 };
 use pubsub_core::mirror::{CopyStatus, Mode, Origin, Predecessor, promotion_stamp};
 use std::collections::BTreeMap;
+use tokio::time::Instant;
 
 /// A worker that was fenced claims a mirror again if nobody has reported for this many
 /// milliseconds. That happens after an abandoned promotion.
@@ -24,6 +25,10 @@ const ABANDONED_MS: u64 = 60_000;
 pub(super) const CLAIMED: &str = "another worker or a promotion has claimed the mirror";
 
 const FRESH_COPY: &str = "to copy the source again, delete the topic in the target";
+const DELETED: &str = "the source's topic was deleted; delete the mirror too, or keep its records \
+    with `pubsub mirror promote --force --topic NAME`";
+const UNCLEAN: &str = "the source allows unclean elections, which can give an offset to another \
+    record; turn them off for the source's topic";
 const SWITCHED: &str = "other topics were promoted; to create mirrors, leave those out of --topic";
 const LEFT_WRITABLE: &str = "both clusters accept writes, because the source's topic was promoted \
     while the target's stayed writable; keep clients away from the target, save the records that \
@@ -145,6 +150,7 @@ pub(super) struct Planner {
     claims: BTreeMap<TopicName, u64>,
     /// The mirrors whose records differ from the source's, with the place.
     pub(super) diverged: BTreeMap<TopicName, String>,
+    findings: Findings,
 }
 
 impl Planner {
@@ -155,6 +161,7 @@ impl Planner {
             replication_factor,
             claims: BTreeMap::new(),
             diverged: BTreeMap::new(),
+            findings: Findings::default(),
         }
     }
 
@@ -217,7 +224,9 @@ impl Planner {
                 Step::Claim | Step::ClaimIfUnused if has_switched && is_ordinary(own) => {
                     Step::Stop(permanent(SWITCHED, None))
                 }
-                Step::ClaimIfUnused => check_unused(target, own, &mut takeover).await?,
+                Step::ClaimIfUnused => {
+                    check_unused(target, topic, own, &mut self.findings, &mut takeover).await?
+                }
                 step => step,
             };
             let change = |action| ModeChange {
@@ -256,7 +265,7 @@ impl Planner {
         for own in unmatched.into_values() {
             if is_mirror_of(own, &sources.cluster_id) && self.selection.contains(own.name.as_str())
             {
-                let stop = permanent("the source's topic was deleted", Some(own));
+                let stop = permanent(DELETED, Some(own));
                 plan.stopped.insert(own.name.clone(), stop);
             }
         }
@@ -273,6 +282,7 @@ impl Planner {
         let by_name: BTreeMap<_, _> = targets.topics.iter().map(|it| (&it.name, it)).collect();
         self.claims.retain(|name, _| by_name.contains_key(name));
         self.diverged.retain(|name, _| by_name.contains_key(name));
+        self.findings.expire(Instant::now());
 
         if self.selection.is_open() {
             for own in &targets.topics {
@@ -303,9 +313,7 @@ impl Planner {
         targets: &Listing,
     ) -> Step {
         if topic.settings.config.unclean_election {
-            let reason =
-                "the source allows unclean elections, which can give an offset to another record";
-            return Step::Stop(permanent(reason, own));
+            return Step::Stop(permanent(UNCLEAN, own));
         }
         let Some(own) = own else {
             return Step::Claim;
@@ -428,7 +436,9 @@ pub(super) fn positions_of(topic: &ListedTopic) -> Vec<Position> {
 
 async fn check_unused(
     target: &Cluster,
+    topic: &SourceTopic,
     own: Option<&ListedTopic>,
+    findings: &mut Findings,
     takeover: &mut Takeover<'_>,
 ) -> Result<Step, Failure> {
     let positions = own.map(positions_of).unwrap_or_default();
@@ -442,7 +452,10 @@ async fn check_unused(
     }
 
     if let Some(own) = own {
-        match takeover.loss(&own.name).await {
+        if own.settings.partitions > topic.settings.partitions {
+            return Ok(Step::Stop(has_more_partitions(own, topic)));
+        }
+        match findings.loss(own, takeover).await {
             Ok(None) => {}
             Ok(Some(loss)) => return Ok(Step::Stop(has_own_state(&loss))),
             Err(reason) => return Ok(Step::Stop(transient(reason))),
@@ -527,6 +540,15 @@ fn has_own_state(loss: &str) -> Stop {
     let reason = format!(
         "the target's topic has {loss}, which a mirror would replace; delete that, or the topic, in \
          the target"
+    );
+    permanent(&reason, None)
+}
+
+fn has_more_partitions(own: &ListedTopic, topic: &SourceTopic) -> Stop {
+    let reason = format!(
+        "the target's topic has {} partitions and the source's only {}, and partitions cannot be \
+         removed; delete the topic in the target",
+        own.settings.partitions, topic.settings.partitions
     );
     permanent(&reason, None)
 }

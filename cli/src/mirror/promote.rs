@@ -202,8 +202,14 @@ impl<'a> Planned<'a> {
         // Copy while the source still works. That shortens the outage, and finds faults early.
         if self.stage == Stage::CatchingUp {
             if self.worker.session(&plan, Goal::Snapshot).await.is_some() {
-                warn_of_omissions(&self.complete_plan().await?);
-                say("[info] the mirrors have caught up; freezing the source");
+                let is_kafka = self.source.is_kafka();
+                warn_of_omissions(&self.complete_plan().await?, is_kafka);
+                say(if is_kafka {
+                    "[info] the mirrors have caught up; checking that Kafka's producers and \
+                     consumers have stopped, because Kafka keeps accepting writes"
+                } else {
+                    "[info] the mirrors have caught up; freezing the source"
+                });
                 self.stage = Stage::Freezing;
             }
             return Ok(None);
@@ -249,9 +255,13 @@ impl<'a> Planned<'a> {
         };
 
         let text = format!("topic {name} cannot be copied: {}", stop.reason);
+        // Only a mirror has a generation, and only a mirror can be promoted by force.
+        let hint = match stop.generation {
+            Some(_) => "leave it out with --topic, or promote it as it is with --force",
+            None => "to promote the other topics without it, name them with --topic",
+        };
         Err(if stop.is_permanent {
-            Failure::refused(ProblemCode::Conflict, text)
-                .hint("leave it out with --topic, or promote it as it is with --force")
+            Failure::refused(ProblemCode::Conflict, text).hint(hint)
         } else {
             Failure::local(text)
         })
@@ -270,13 +280,18 @@ impl<'a> Planned<'a> {
     }
 }
 
-fn warn_of_omissions(plan: &Plan) {
+fn warn_of_omissions(plan: &Plan, is_kafka: bool) {
     if let Some(warning) = plan.divergence() {
         say(&warning);
     }
     if !plan.left_out.is_empty() {
+        let consequence = if is_kafka {
+            "so their clients must keep using Kafka"
+        } else {
+            "and stay writable in the source"
+        };
         say(&format!(
-            "[WARN] these topics are not promoted, and stay writable in the source: {}",
+            "[WARN] these topics are not promoted, {consequence}: {}",
             list(&plan.left_out)
         ));
     }

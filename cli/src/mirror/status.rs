@@ -3,10 +3,15 @@
 use super::cluster::Cluster;
 use crate::connection::Connection;
 use crate::exit::Failure;
-use crate::output::{OutputArgs, or_dash, table};
+use crate::output::{OutputArgs, list, or_dash, table};
 use clap::Args;
-use pubsub_core::mirror::CopyStatus;
-use pubsub_core::mirror::wire::Listing;
+use pubsub_core::ids::TopicName;
+use pubsub_core::mirror::wire::{ListedTopic, Listing};
+use pubsub_core::mirror::{CopyStatus, Mode};
+use serde::Serialize;
+
+/// How many of the other topics are named below the table.
+const NAMES_MAX: usize = 20;
 
 /// Arguments of `pubsub mirror status`.
 #[derive(Debug, Args)]
@@ -17,18 +22,56 @@ pub(crate) struct StatusArgs {
     connection: Connection,
 }
 
+#[derive(Serialize)]
+struct Overview {
+    /// The mirrors, and the frozen and promoted topics.
+    #[serde(flatten)]
+    listing: Listing,
+    /// The brokers do not know which of these a worker has selected and refused.
+    other_topics: Vec<TopicName>,
+}
+
 pub(super) async fn run(args: StatusArgs) -> Result<(), Failure> {
-    let listing = Cluster::connect(&args.connection)
-        .await?
-        .list(false)
-        .await?;
-    args.output.print(&listing, shown);
+    let cluster = Cluster::connect(&args.connection).await?;
+    let mut listing = cluster.list(true).await?;
+
+    let others = listing.topics.iter().filter(|topic| is_other(topic));
+    let other_topics = others.map(|topic| topic.name.clone()).collect();
+    listing.topics.retain(|topic| !is_other(topic));
+
+    let overview = Overview {
+        listing,
+        other_topics,
+    };
+    args.output.print(&overview, shown);
     Ok(())
 }
 
-fn shown(listing: &Listing) -> String {
+fn is_other(topic: &ListedTopic) -> bool {
+    topic.mirror.mode == Mode::Writable && topic.mirror.source.is_none()
+}
+
+fn shown(overview: &Overview) -> String {
+    let mirrors = mirror_table(&overview.listing);
+    let others = &overview.other_topics;
+    if others.is_empty() {
+        return mirrors;
+    }
+
+    let names = list(others.iter().take(NAMES_MAX));
+    let rest = match others.len().saturating_sub(NAMES_MAX) {
+        0 => String::new(),
+        count => format!(" and {count} more (-o json lists all)"),
+    };
+    format!(
+        "{mirrors}\n\nThese topics are not mirrors, so nothing is copied to them: {names}{rest}\n\
+         If one should be a mirror, the output of `pubsub mirror run` says why it is not."
+    )
+}
+
+fn mirror_table(listing: &Listing) -> String {
     if listing.topics.is_empty() {
-        return "this cluster has no mirrors and no frozen topics".to_owned();
+        return "this cluster has no mirrors, and no frozen or promoted topics".to_owned();
     }
 
     let mut rows = table(&[
@@ -36,9 +79,13 @@ fn shown(listing: &Listing) -> String {
     ]);
     for topic in &listing.topics {
         let copy = topic.mirror.copy.as_ref();
+        let mode = match topic.mirror.mode {
+            Mode::Writable => "writable (promoted)",
+            mode @ (Mode::Freezing | Mode::Frozen | Mode::Mirror) => mode.as_str(),
+        };
         rows.add_row([
             topic.name.to_string(),
-            topic.mirror.mode.as_str().to_owned(),
+            mode.to_owned(),
             or_dash(copy.map(last_snapshot)),
             or_dash(copy.map(|copy| ago(copy.contact_age_ms))),
             or_dash(copy.and_then(known_lag)),

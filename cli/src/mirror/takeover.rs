@@ -3,8 +3,53 @@
 use super::cluster::Cluster;
 use super::content::GroupState;
 use crate::exit::Failure;
-use pubsub_core::ids::TopicName;
-use pubsub_core::mirror::wire::Listing;
+use pubsub_core::ids::{TopicId, TopicName};
+use pubsub_core::mirror::wire::{ListedTopic, Listing};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long the result of a check is reused.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The results of recent checks. Without them, a topic that stays refused would make every plan
+/// read all of the target's groups.
+#[derive(Default)]
+pub(super) struct Findings {
+    losses: BTreeMap<TopicId, Option<String>>,
+    expires: Option<Instant>,
+}
+
+impl Findings {
+    /// Forgets all results together, so that one read of the groups renews them.
+    pub(super) fn expire(&mut self, now: Instant) {
+        if self.expires.is_none_or(|expires| now >= expires) {
+            self.losses.clear();
+            self.expires = Some(now + RECHECK_INTERVAL);
+        }
+    }
+
+    /// Names something of the topic that a snapshot would replace. A reserved topic is always
+    /// checked again, so its `None` is final.
+    pub(super) async fn loss(
+        &mut self,
+        topic: &ListedTopic,
+        takeover: &mut Takeover<'_>,
+    ) -> Result<Option<String>, String> {
+        if let Some(loss) = self.reusable(topic) {
+            return Ok(loss.clone());
+        }
+
+        let loss = takeover.loss(&topic.name).await?;
+        self.losses.insert(topic.id, loss.clone());
+        Ok(loss)
+    }
+
+    fn reusable(&self, topic: &ListedTopic) -> Option<&Option<String>> {
+        let loss = self.losses.get(&topic.id);
+        loss.filter(|_| !topic.mirror.is_reserved())
+    }
+}
 
 /// The check for one plan. It reads the target's groups at most once.
 pub(super) struct Takeover<'a> {
@@ -29,9 +74,7 @@ impl<'a> Takeover<'a> {
         }
     }
 
-    /// Names something of the topic that a snapshot would replace. For a reserved topic, `None` is
-    /// final.
-    pub(super) async fn loss(&mut self, topic: &TopicName) -> Result<Option<String>, String> {
+    async fn loss(&mut self, topic: &TopicName) -> Result<Option<String>, String> {
         let target = self.target;
         let state = match self.state.take() {
             Some(state) => state,
@@ -73,4 +116,41 @@ fn in_groups(groups: &GroupState, topic: &str) -> Option<String> {
 
 fn explain(failure: &Failure) -> String {
     format!("can't check the target's topic: {}", failure.message())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use pubsub_core::control::image::TopicConfig;
+    use pubsub_core::mirror::wire::TopicSettings;
+    use pubsub_core::mirror::{Mode, RESERVED_GENERATION, Status};
+
+    #[test]
+    fn a_result_is_reused_until_it_expires_but_never_for_a_reserved_topic() {
+        let topic = ListedTopic {
+            name: "jobs".try_into().unwrap(),
+            id: TopicId("7d444840-9dc0-41d1-b245-5ffdce74fad2".parse().unwrap()),
+            settings: TopicSettings {
+                partitions: 1,
+                grown: false,
+                config: TopicConfig::with_copies(1, 1),
+            },
+            mirror: Status::default(),
+        };
+        let mut reserved = topic.clone();
+        reserved.mirror.mode = Mode::Frozen;
+        reserved.mirror.generation = RESERVED_GENERATION;
+
+        let start = Instant::now();
+        let mut findings = Findings::default();
+        findings.expire(start);
+        findings.losses.insert(topic.id, None);
+
+        findings.expire(start + RECHECK_INTERVAL / 2);
+        assert!(findings.reusable(&topic).is_some());
+        assert!(findings.reusable(&reserved).is_none());
+
+        findings.expire(start + RECHECK_INTERVAL);
+        assert!(findings.reusable(&topic).is_none());
+    }
 }

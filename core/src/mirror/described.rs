@@ -2,16 +2,17 @@
 
 use super::{Mode, Status};
 use crate::wire::admin::TopicDescription;
+use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 /// The response to `GET /admin/topics/{name}`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct DescribedTopic {
-    #[serde(flatten, deserialize_with = "through_json")]
+    #[serde(flatten)]
     pub topic: TopicDescription,
     /// Present if the topic was ever frozen or a mirror.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub mirror: Option<Status>,
 }
 
@@ -23,17 +24,24 @@ impl DescribedTopic {
     }
 }
 
+/// Serde's buffer for flattened fields cannot parse numeric map keys, which a leader's description
+/// has in `lag`. A [`Value`] can, so it serves as the buffer instead.
+impl<'de> Deserialize<'de> for DescribedTopic {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let mut fields = Map::<String, Value>::deserialize(from)?;
+        let mirror = fields.remove("mirror").unwrap_or_default();
+
+        Ok(Self {
+            topic: serde_json::from_value(Value::Object(fields)).map_err(D::Error::custom)?,
+            mirror: serde_json::from_value(mirror).map_err(D::Error::custom)?,
+        })
+    }
+}
+
 /// The response to `GET /admin/topics`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct DescribedTopics {
     pub topics: Vec<DescribedTopic>,
-}
-
-/// Serde's buffer for flattened fields cannot parse numeric map keys, which a leader's description
-/// has in `lag`. A [`Value`] can.
-fn through_json<'de, D: Deserializer<'de>>(from: D) -> Result<TopicDescription, D::Error> {
-    let fields = Value::deserialize(from)?;
-    TopicDescription::deserialize(&fields).map_err(serde::de::Error::custom)
 }
 
 #[cfg(test)]

@@ -138,6 +138,7 @@ async fn a_migration_keeps_offsets_drops_aborted_records_and_waits_for_the_group
         let line = lines.next_line().await.unwrap();
         let line = line.expect("the promotion waits for the group");
         eprintln!("{line}");
+        assert!(!line.contains("freezing") && !line.contains("stay writable"));
         if line.contains("group billing still has members") {
             break;
         }

@@ -161,12 +161,18 @@ async fn an_empty_topic_with_state_of_its_own_is_not_taken_over() {
         create(&target, json!({"name": name})).await;
         publish(&source, name, 0..3).await;
     }
+    create(&source, json!({"name": "wide", "partitions": 1})).await;
+    create(&target, json!({"name": "wide", "partitions": 2})).await;
     let settings = json!({"topic": "jobs", "max_attempts": 9});
     call(&target, "PATCH /groups/workers", settings).await;
     let delay = "POST /topics/timed/publish?delay_ms=3600000";
     call(&target, delay, json!({"value": 1})).await;
 
-    for (name, cause) in [("jobs", "group workers"), ("timed", "1 delayed record(s)")] {
+    for (name, cause) in [
+        ("jobs", "group workers"),
+        ("timed", "1 delayed record(s)"),
+        ("wide", "2 partitions and the source's only 1"),
+    ] {
         let refused = output(&mut command(
             &source,
             &target,
@@ -175,7 +181,8 @@ async fn an_empty_topic_with_state_of_its_own_is_not_taken_over() {
         .await;
         let text = String::from_utf8_lossy(&refused.stderr);
         assert_eq!(refused.status.code(), Some(4), "{text}");
-        assert!(text.contains(cause), "{text}");
+        assert!(text.contains(cause) && text.contains("; delete "), "{text}");
+        assert!(!text.contains("promote it as it is"), "{text}");
     }
     await_field(&target, "/groups/workers", "/work/0/max_attempts", json!(9)).await;
     await_field(&target, "/topics/timed/delayed", "/count", json!(1)).await;
@@ -186,6 +193,12 @@ async fn an_empty_topic_with_state_of_its_own_is_not_taken_over() {
     for name in ["jobs", "timed"] {
         assert_eq!(await_copy(&source, &target, name, 0).await.len(), 3);
     }
+
+    let status = done(&mut command(&source, &target, &["status", "-o", "json"])).await;
+    assert_eq!(status["other_topics"], json!(["wide"]));
+    let status = output(&mut command(&source, &target, &["status"])).await;
+    let text = String::from_utf8_lossy(&status.stdout);
+    assert!(text.contains("nothing is copied to them: wide"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -409,6 +409,9 @@ async fn a_planned_promotion_repeats_the_last_purge_and_names_what_it_leaves() {
     assert!(promoted.status.success(), "{promoted:?}");
     let warnings = String::from_utf8_lossy(&promoted.stderr);
     assert!(warnings.contains("in the source: newer"), "{warnings}");
+    let status = output(&mut command(&source, &target, &["status"])).await;
+    let text = String::from_utf8_lossy(&status.stdout);
+    assert!(text.contains("writable (promoted)"), "{text}");
 
     let start = "/partitions/0/log_start";
     await_field(&target, "/admin/topics/t", start, json!(3)).await;

@@ -43,6 +43,14 @@ async fn a_late_claim_leaves_a_topic_its_own_records_and_groups() {
         let claim = planned_claim(&source, name, Some(0)).await;
         assert!(is_accepted(&target, claim).await);
     }
+
+    create(&source, json!({"name": "wide", "partitions": 1})).await;
+    create(&target, json!({"name": "wide", "partitions": 2})).await;
+    let claim = planned_claim(&source, "wide", Some(0)).await;
+    let refused = call(&target, "POST /admin/mirrors", claim).await;
+    let reason = refused["results"][0]["Err"].as_str().unwrap();
+    assert!(reason.starts_with("wide has 2 partitions"), "{reason}");
+
     let path = "/admin/topics/used";
     await_field(&target, path, "/mirror/mode", json!("frozen")).await;
 
