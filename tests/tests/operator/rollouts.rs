@@ -214,5 +214,18 @@ async fn a_rollback_keeps_a_cluster_secret_that_was_rotated_as_documented() {
 
         release.helm(&generating).await.unwrap();
         assert_eq!(key("cluster-secret").await, "bmV3", "{tool:?}");
+
+        // A rotation that writes only the key that the pods now ignore is reported, once.
+        let ignored = r#"patch secret pubsub-cluster -p {"data":{"cluster-secret":"b3RoZXI="}}"#;
+        release.kubectl(ignored).await.unwrap();
+        let mut overwriting = generating.to_vec();
+        if tool == Tool::Helm4 {
+            overwriting.push("--force-conflicts");
+        }
+        let warning = "THE OLD SECRET IS STILL VALID";
+        let notes = release.helm(&overwriting).await.unwrap();
+        assert!(notes.contains(warning), "{tool:?}: {notes}");
+        let notes = release.helm(&generating).await.unwrap();
+        assert!(!notes.contains(warning), "{tool:?}: {notes}");
     }
 }
