@@ -320,6 +320,11 @@ pub enum GroupReply {
     /// The response to `Redrive`. A rejected `Import` also gets this response, if the backup lists
     /// more offset ranges of redriven dead letters than the coordinator can track.
     Redrive { outcome: redrive::Outcome },
+    /// The response to `Settle`.
+    Settled {
+        /// The open intents that publish to one of the topics, or copy dead letters from one.
+        intents: Vec<(redrive::LedgerId, redrive::Intent)>,
+    },
     /// The response to `Selector`.
     Selector { outcome: selectors::Outcome },
     /// The response to `Transaction`.

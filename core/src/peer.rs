@@ -75,7 +75,8 @@ pub enum Request {
     /// Extends a mirror's log with the batches in the body. Returns the committed end.
     ImportMirror(TopicPartition, Extension),
     /// Waits for an image, and for what the broker's coordinators and schedulers had accepted for
-    /// the topics before. Returns the internal partitions that it leads, with their epochs.
+    /// the topics before. Returns the internal partitions that it leads, with their epochs, and
+    /// the redrive steps that it could not complete.
     Settle(At, Vec<TopicId>),
     /// Exports the progress of groups and consumers for a backup. Returns the
     /// [`crate::backup::ProgressPage`] that starts at the given pagination cursor.

@@ -260,13 +260,13 @@ fn is_list(request: &GroupRequest) -> bool {
     )
 }
 
-/// Waits for the responses of several coordinators to `request`, and merges their lists of groups
-/// or transactions into one response.
+/// Waits for the responses of several coordinators to `request`, and merges their lists of groups,
+/// transactions or intents into one response.
 async fn listed(
     request: &GroupRequest,
     lists: impl Iterator<Item = impl Future<Output = Answer>>,
 ) -> Answer {
-    if let GroupRequest::Purged { .. } | GroupRequest::Settle { .. } = request {
+    if let GroupRequest::Purged { .. } = request {
         // Wait for every coordinator instead of stopping at the first error. Stopping early would
         // cancel the purge notifications that are still being sent to the remaining coordinators.
         let failed = join_all(lists).await.into_iter().find(Result::is_err);
@@ -276,6 +276,7 @@ async fn listed(
     let mut names = BTreeSet::new();
     let mut all_active = Vec::new();
     let mut transactions = BTreeMap::new();
+    let mut all_intents = Vec::new();
     for list in try_join_all(lists).await? {
         match list {
             GroupReply::Listed(Listed { groups, active }) => {
@@ -283,6 +284,7 @@ async fn listed(
                 all_active.extend(active);
             }
             GroupReply::Transactions { all } => transactions.extend(all),
+            GroupReply::Settled { intents } => all_intents.extend(intents),
             _ => {}
         }
     }
@@ -290,6 +292,9 @@ async fn listed(
     Ok(match request {
         GroupRequest::ListTransactions => GroupReply::Transactions {
             all: transactions.into_iter().collect(),
+        },
+        GroupRequest::Settle { .. } => GroupReply::Settled {
+            intents: all_intents,
         },
         _ => GroupReply::Listed(Listed {
             groups: names.into_iter().collect(),

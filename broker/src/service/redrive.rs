@@ -2,6 +2,7 @@
 
 mod cursor;
 pub(crate) mod discard;
+pub(super) mod freeze;
 pub(crate) mod list;
 mod publish;
 mod source;

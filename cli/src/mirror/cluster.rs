@@ -37,6 +37,10 @@ const STATE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of groups that are described concurrently.
 const GROUPS_AT_ONCE: usize = 16;
 
+/// How often a freeze lets the source try to complete its open redrive steps. Each attempt takes a
+/// few seconds at most, during which the consumers are already stopped.
+const REDRIVE_ATTEMPTS: usize = 3;
+
 /// Changes of state share a request up to this many bytes.
 const STATE_BYTES_MAX: usize = 1 << 20;
 
@@ -130,7 +134,12 @@ impl Cluster {
 
     /// Confirms that this program's changes to the topics have taken effect on every broker.
     pub(super) async fn settle(&self, topics: &[TopicName]) -> Result<u64, Failure> {
-        let mut stamp = 0_u64;
+        Ok(self.settle_with_redrives(topics).await?.stamp)
+    }
+
+    /// Like [`Self::settle`], but also returns the redrive steps that stay open.
+    async fn settle_with_redrives(&self, topics: &[TopicName]) -> Result<Settled, Failure> {
+        let mut all = Settled::default();
         for some in topics.chunks(ITEMS_MAX) {
             let body = Settle {
                 at: Some(self.changed_at.get()),
@@ -138,20 +147,28 @@ impl Cluster {
             };
             let request = post("/mirror/settle").json(&body);
             let settled: Settled = self.client.transport().json(request).await?;
-            stamp = stamp.wrapping_add(settled.stamp);
+            all.stamp = all.stamp.wrapping_add(settled.stamp);
+            all.unfinished_redrives.extend(settled.unfinished_redrives);
         }
-        Ok(stamp)
+        Ok(all)
     }
 
     /// Stops the consumers first. Deliveries of delayed records that have begun can then finish, so
-    /// that each such record is either in the log or pending.
-    pub(super) async fn freeze(&self, topics: &[TopicName]) -> Result<u64, Failure> {
+    /// that each such record is either in the log or pending. So can the steps of redrives.
+    pub(super) async fn freeze(&self, topics: &[TopicName]) -> Result<Settled, Failure> {
         self.change_all(&for_each(topics, &Action::StopConsumers))
             .await?;
-        self.settle(topics).await?;
+        let mut settled = self.settle_with_redrives(topics).await?;
+        for _ in 1..REDRIVE_ATTEMPTS {
+            if settled.unfinished_redrives.is_empty() {
+                break;
+            }
+            settled = self.settle_with_redrives(topics).await?;
+        }
 
         self.change_all(&for_each(topics, &Action::Freeze)).await?;
-        self.settle(topics).await
+        settled.stamp = self.settle(topics).await?;
+        Ok(settled)
     }
 
     pub(super) async fn read(

@@ -15,7 +15,8 @@ use crate::output::{OutputArgs, line, list, or_dash, table};
 use crate::signals::say;
 use clap::Args;
 use pubsub_core::ids::{Offset, TopicName};
-use pubsub_core::mirror::wire::{Action, Follow, ListedTopic, Listing, ModeChange};
+use pubsub_core::limits::REDRIVE_STEP_LETTERS;
+use pubsub_core::mirror::wire::{Action, Follow, ListedTopic, Listing, ModeChange, Settled};
 use pubsub_core::mirror::{CopyStatus, MISSED_TOMBSTONES, Mode};
 use pubsub_core::selector::Selector;
 use pubsub_core::wire::error::ProblemCode;
@@ -215,7 +216,7 @@ impl<'a> Planned<'a> {
             return Ok(None);
         }
 
-        let stamp = self.freeze(&names).await?;
+        let frozen = self.freeze(&names).await?;
         let plan = self.complete_plan().await?;
         if plan.names() != names {
             return Ok(None);
@@ -226,9 +227,10 @@ impl<'a> Planned<'a> {
         let Some(ends) = self.worker.session(&plan, Goal::FinalSnapshot).await else {
             return Ok(None);
         };
-        if self.freeze(&names).await? != stamp {
+        if self.freeze(&names).await?.stamp != frozen.stamp {
             return Ok(None);
         }
+        warn_of_redrives(&frozen);
 
         self.stage = Stage::Promoting;
         let is_kafka = self.source.is_kafka();
@@ -242,7 +244,7 @@ impl<'a> Planned<'a> {
         Ok(Some(promoted.collect()))
     }
 
-    async fn freeze(&self, names: &[TopicName]) -> Result<u64, Failure> {
+    async fn freeze(&self, names: &[TopicName]) -> Result<Settled, Failure> {
         self.source.freeze(names).await.map_err(Failure::of_source)
     }
 
@@ -299,6 +301,16 @@ fn warn_of_omissions(plan: &Plan, is_kafka: bool) {
         if copy.may_lack_tombstones {
             say(&format!("[WARN] mirror {name}: {MISSED_TOMBSTONES}"));
         }
+    }
+}
+
+fn warn_of_redrives(frozen: &Settled) {
+    for redrive in &frozen.unfinished_redrives {
+        say(&format!(
+            "[WARN] the next redrive of group {} in topic {} may publish up to \
+             {REDRIVE_STEP_LETTERS} jobs again, because the source could not complete a step: {}",
+            redrive.group, redrive.topic, redrive.reason
+        ));
     }
 }
 

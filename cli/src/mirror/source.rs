@@ -11,7 +11,7 @@ use clap::Args;
 use pubsub_client::credentials::Credentials;
 use pubsub_core::backup::DelayedPage;
 use pubsub_core::ids::TopicName;
-use pubsub_core::mirror::wire::{Outcome, Position};
+use pubsub_core::mirror::wire::{Outcome, Position, Settled};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -130,10 +130,13 @@ impl Source {
 
     /// Stops all changes to the topics, and returns a stamp. What is read between two calls that
     /// return the same stamp is final. Afterwards, every [`End`] must become final.
-    pub(super) async fn freeze(&self, topics: &[TopicName]) -> Result<u64, Failure> {
+    pub(super) async fn freeze(&self, topics: &[TopicName]) -> Result<Settled, Failure> {
         match self {
             Self::Pubsub(cluster) => cluster.freeze(topics).await,
-            Self::Kafka(kafka) => kafka.freeze(topics).await,
+            Self::Kafka(kafka) => Ok(Settled {
+                stamp: kafka.freeze(topics).await?,
+                unfinished_redrives: Vec::new(),
+            }),
         }
     }
 }

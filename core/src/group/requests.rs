@@ -189,9 +189,13 @@ pub fn mirror(reader: Reader, topic: TopicId, generation: u64, edit: MirrorEdit)
     Request::new(request, done)
 }
 
-/// Waits until the coordinators have committed what they accepted for the topics.
-pub fn settle(topics: Vec<TopicId>) -> Request<()> {
-    Request::new(GroupRequest::Settle { topics }, done)
+/// Waits until the coordinators have committed what they accepted for the topics. Returns the
+/// unfinished redrive steps that involve one of them.
+pub fn settle(topics: Vec<TopicId>) -> Request<Vec<(LedgerId, Intent)>> {
+    Request::new(GroupRequest::Settle { topics }, |reply| match reply {
+        GroupReply::Settled { intents } => Some(intents),
+        _ => None,
+    })
 }
 
 /// Reports the outcomes of jobs, and takes new ones.

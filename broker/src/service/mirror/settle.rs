@@ -4,19 +4,21 @@ use super::{PEER_WAIT, admit_change};
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, topic_not_found, unavailable};
+use crate::service::redrive::freeze;
 use futures::future::try_join_all;
 use pubsub_core::control::image::Image;
 use pubsub_core::group::{GroupError, requests};
 use pubsub_core::ids::{At, BrokerId, LeaderEpoch, TopicId, TopicPartition};
 use pubsub_core::limits::DELAY_TOPIC;
-use pubsub_core::mirror::wire::{Settle, Settled};
+use pubsub_core::mirror::wire::{Settle, Settled, UnfinishedRedrive};
 use pubsub_core::peer::Request;
 
 /// Partitions of the internal topics, each with its leader's epoch.
 type Terms = Vec<(TopicPartition, LeaderEpoch)>;
 
 /// Succeeds once every live broker has the metadata, and every coordinator and scheduler has
-/// committed what it had accepted for the topics before.
+/// committed what it had accepted for the topics before. It also completes the open redrive steps
+/// of freezing topics, and returns those that stay open.
 pub(crate) async fn settle(
     service: &Service,
     cx: &Context,
@@ -40,7 +42,12 @@ pub(crate) async fn settle(
             queries.push(settle_at(service, broker, image.at, topics.clone()));
         }
     }
-    let confirmed: Terms = try_join_all(queries).await?.concat();
+    let mut confirmed = Terms::new();
+    let mut unfinished_redrives = Vec::new();
+    for (led, unfinished) in try_join_all(queries).await? {
+        confirmed.extend(led);
+        unfinished_redrives.extend(unfinished);
+    }
 
     for term in terms(&image, None) {
         if !confirmed.contains(&term) {
@@ -48,7 +55,10 @@ pub(crate) async fn settle(
         }
         stamp = stamp.wrapping_add(u64::from(term.1.0));
     }
-    Ok(Settled { stamp })
+    Ok(Settled {
+        stamp,
+        unfinished_redrives,
+    })
 }
 
 async fn settle_at(
@@ -56,7 +66,7 @@ async fn settle_at(
     broker: BrokerId,
     at: At,
     topics: Vec<TopicId>,
-) -> ServiceResult<Terms> {
+) -> ServiceResult<(Terms, Vec<UnfinishedRedrive>)> {
     if broker == service.id {
         return settle_here(service, at, topics).await;
     }
@@ -65,7 +75,8 @@ async fn settle_at(
         .await
 }
 
-/// Settles the internal partitions that this broker leads, and returns them.
+/// Settles the internal partitions that this broker leads. Returns them, and their groups' redrive
+/// steps that stay open.
 ///
 /// The tasks of the coordinators and of the replicas apply a new image before their next request.
 /// Whatever they handle after these requests therefore sees the new modes.
@@ -73,13 +84,13 @@ pub(in crate::service) async fn settle_here(
     service: &Service,
     at: At,
     topics: Vec<TopicId>,
-) -> ServiceResult<Terms> {
+) -> ServiceResult<(Terms, Vec<UnfinishedRedrive>)> {
     let image = service.known_here(at).await?;
     let led = terms(&image, Some(service.id));
 
     let groups = &service.broker.inner.groups;
     let settled = groups.ask_locally(requests::settle(topics.clone())).await;
-    settled.map_err(|error| match error {
+    let intents = settled.map_err(|error| match error {
         GroupError::NotEmpty => unavailable("an open transaction has offsets of the topics"),
         _ => leaders_changed(),
     })?;
@@ -91,11 +102,13 @@ pub(in crate::service) async fn settle_here(
         }
     }
 
+    let unfinished = freeze::complete_all(service, &image, intents).await;
+
     let newest = service.image().await?;
     if terms(&newest, Some(service.id)) != led {
         return Err(leaders_changed());
     }
-    Ok(led)
+    Ok((led, unfinished))
 }
 
 /// Returns the partitions of the internal topics that `leader` leads, or all of them.

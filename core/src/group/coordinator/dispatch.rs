@@ -120,7 +120,10 @@ impl Groups {
             } => self
                 .mirror(now, &reader, (topic, generation), *edit)
                 .map(done),
-            GroupRequest::Settle { topics } => self.settle(&topics).map(done),
+            GroupRequest::Settle { topics } => self.settle(&topics).map(|()| {
+                let intents = self.redrives.intents_of(&topics);
+                GroupReply::Settled { intents }
+            }),
             GroupRequest::Redrive { ledger, operation } => self
                 .redrive(ledger, operation)
                 .map(|outcome| GroupReply::Redrive { outcome }),

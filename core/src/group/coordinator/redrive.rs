@@ -5,7 +5,7 @@
 use super::round::Round;
 use crate::backup::{Progress, RedrivenLetters};
 use crate::group::records::{self, Record};
-use crate::group::redrive::{Change, Ledger, LedgerId, Operation, Outcome, TooManyRanges};
+use crate::group::redrive::{Change, Intent, Ledger, LedgerId, Operation, Outcome, TooManyRanges};
 use crate::ids::{GroupId, TopicId, TopicPartition};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,6 +63,18 @@ impl Ledgers {
                 .map(|id| self.change(id, Some(Change::Abandon))),
         );
         records
+    }
+
+    /// Returns the open intents that publish to one of the topics, or copy dead letters from one.
+    pub(super) fn intents_of(&self, topics: &[TopicId]) -> Vec<(LedgerId, Intent)> {
+        self.0
+            .iter()
+            .filter_map(|(id, ledger)| Some((id, ledger.intent()?)))
+            .filter(|(id, intent)| {
+                topics.contains(&intent.topic) || topics.contains(&id.dead_letter_topic)
+            })
+            .map(|(id, intent)| (id.clone(), intent.clone()))
+            .collect()
     }
 
     /// Exports the ranges of redriven and discarded dead letters for a backup. A ledger yields one
@@ -202,6 +214,18 @@ mod tests {
         assert!(groups.redrives.0[&id()].intent().is_some());
         assert_eq!(replayed(&groups.next.records), groups.redrives.0);
         assert_eq!(replayed(&groups.snapshot(0)), groups.redrives.0);
+    }
+
+    #[test]
+    fn an_open_intent_is_found_by_either_of_its_topics() {
+        let mut groups = coordinator();
+        let other = TopicId(Uuid::from_u128(3));
+        let counts = [QUEUE, DEAD, other].map(|topic| groups.redrives.intents_of(&[topic]).len());
+        assert_eq!(counts, [1, 1, 0]);
+
+        let finish = Operation::Finish(Uuid::from_u128(7));
+        groups.redrive(id(), finish).unwrap();
+        assert!(groups.redrives.intents_of(&[QUEUE, DEAD]).is_empty());
     }
 
     #[test]
