@@ -162,7 +162,7 @@ fault-matrix: ## Check service, clients and health during each partial fault of 
 	cargo build --workspace --bins --test process
 	@$(CHAOS_WITH_CLIENTS) matrix --shard $(or $(SHARD),1/1) --cells "$(CELLS)"
 
-mirror-faults: ## Mirror and promote while a leader of each cluster is stopped or cut off
+mirror-faults: ## Mirror and promote while a broker of each cluster is stopped or cut off
 	cargo build --workspace --bins --test process
 	cargo test --workspace --test process mirror::partial_faults:: -- --ignored
 

@@ -16,6 +16,7 @@ mod connections;
 mod identify;
 mod notice;
 mod open;
+mod probe;
 mod request;
 mod verdict;
 
@@ -31,6 +32,7 @@ use bytes::Bytes;
 use cluster::Cluster;
 use connections::{Connections, lost};
 use notice::{Progress, Told};
+use probe::{ABANDONS_MAX, abandoned};
 use pubsub_api::wire::error::{Detail, Problem, ProblemCode};
 use reqwest::header::HeaderMap;
 use reqwest::{Method, StatusCode};
@@ -418,6 +420,7 @@ impl Transport {
         let mut tries = 0_u32;
         let mut unknown_tries = 0_u32;
         let mut round = 0_usize;
+        let mut abandons_left = if request.is_probed { ABANDONS_MAX } else { 0 };
         // Some rejections apply only to the broker that returned them, so the request is retried at
         // another broker. `refusal` holds the most recent such rejection. If the retries run out,
         // that rejection is returned to the caller.
@@ -426,8 +429,13 @@ impl Transport {
         loop {
             let broker = self.with_book(|book| book.pick(Instant::now()).to_owned());
             progress.asks(&broker);
-            let failure = match self.attempt(&broker, request, &request_id).await {
-                Ok(answer) => {
+            let outcome = match abandons_left {
+                0 => Some(self.attempt(&broker, request, &request_id).await),
+                // Boxed, so that the futures of other requests stay small.
+                _ => Box::pin(self.probed_attempt(&broker, request, &request_id)).await,
+            };
+            let failure = match outcome {
+                Some(Ok(answer)) => {
                     self.with_book(|book| book.succeeded(&broker));
                     return Ok(Answer {
                         retries: tries,
@@ -435,7 +443,13 @@ impl Transport {
                         ..answer
                     });
                 }
-                Err(failure) => failure,
+                Some(Err(failure)) => failure,
+                None => {
+                    // The attempt might have succeeded, so it must not use up the time for retries.
+                    backoff.reset();
+                    abandons_left -= 1;
+                    abandoned(&broker)
+                }
             };
             tries = tries.saturating_add(1);
             self.note_failure(&mut last, &broker, &failure);

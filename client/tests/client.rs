@@ -186,6 +186,71 @@ async fn a_lost_answer_leaves_the_outcome_unknown_and_is_repeated_only_if_asked_
     assert_eq!((answer.retries, answer.unknown_tries), (1, 1));
 }
 
+/// A request that only a probe can end early.
+fn probed() -> Request {
+    let request = Request::new(reqwest::Method::POST, "/x");
+    request.timeout(Duration::from_secs(3_600)).probed()
+}
+
+#[tokio::test]
+async fn a_probed_request_leaves_a_hung_broker_before_its_timeout() {
+    let hung = serve(Router::new().fallback(std::future::pending::<()>)).await;
+    let healthy = serve(Router::new().fallback(|| async {})).await;
+    let client = client(&[&hung, &healthy]);
+
+    let sent = tokio::time::timeout(Duration::from_secs(60), client.transport().send(probed()));
+    let answer = sent.await.unwrap().unwrap();
+    assert_eq!((answer.broker, answer.unknown_tries), (healthy, 1));
+}
+
+#[tokio::test]
+async fn a_probed_request_stays_with_a_slow_broker_that_responds_to_probes() {
+    let probes = Arc::new(Semaphore::new(0));
+    let counter = Arc::clone(&probes);
+    let router = Router::new()
+        .route("/livez", get(move || async move { counter.add_permits(1) }))
+        .fallback(move || async move { probes.acquire_many(2).await.unwrap().forget() });
+    let slow = serve(router).await;
+    let other = serve(Router::new().fallback(|| async {})).await;
+
+    let client = client(&[&slow, &other]);
+    let answer = client.transport().send(probed()).await.unwrap();
+    assert_eq!((answer.broker, answer.retries), (slow, 0));
+}
+
+/// A broker behind a congested link, which loses every probe and delays other requests.
+async fn congested() -> String {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        loop {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            tokio::spawn(async move {
+                let mut head = [0; 4096];
+                let length = stream.read(&mut head).await?;
+                if head[..length].starts_with(b"GET /livez") {
+                    return Ok(());
+                }
+                tokio::time::sleep(Duration::from_millis(1_500)).await;
+                stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await
+            });
+        }
+    });
+    url
+}
+
+#[tokio::test]
+async fn a_probed_request_finishes_although_every_probe_is_lost() {
+    let slow = congested().await;
+    let (router, _) = counted(|| StatusCode::SERVICE_UNAVAILABLE.into_response());
+    let unavailable = serve(router).await;
+    let client = client(&[&slow, &unavailable]);
+
+    let sent = tokio::time::timeout(Duration::from_secs(60), client.transport().send(probed()));
+    assert_eq!(sent.await.unwrap().unwrap().broker, slow);
+}
+
 #[tokio::test]
 async fn a_503_that_no_broker_wrote_leaves_the_outcome_unknown() {
     let (router, count) =

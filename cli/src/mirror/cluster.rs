@@ -1,4 +1,8 @@
 //! The mirroring API of a Pubsub cluster, which can be the source or the target.
+//!
+//! Requests that are harmless when they arrive late are [probed](Request::probed), so that they
+//! leave a hung broker early. Changes of modes and of state are not: a broker that only paused
+//! would apply an abandoned change after newer ones.
 
 use super::content::{End, GroupState, Page, SourceTopic, SourceTopics};
 use crate::connection::Connection;
@@ -8,7 +12,7 @@ use futures::{StreamExt, TryStreamExt};
 use pubsub_client::Client;
 use pubsub_client::brokers::parse_list;
 use pubsub_client::credentials::Credentials;
-use pubsub_client::transport::{Request, TransportConfig};
+use pubsub_client::transport::{Request, TransportConfig, segment};
 use pubsub_core::backup::{DelayedPage, ProgressPage, WITH_DISCARDED_HEADER};
 use pubsub_core::ids::{At, GroupId, Offset, TopicName};
 use pubsub_core::mirror::wire::{
@@ -17,7 +21,7 @@ use pubsub_core::mirror::wire::{
     Settled, StateChange, StateChanges, frame, unframe,
 };
 use pubsub_core::record::Batch;
-use pubsub_core::wire::admin::GroupStatus;
+use pubsub_core::wire::admin::{GroupList, GroupStatus};
 use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::work::WorkSettings;
 use reqwest::Method;
@@ -85,7 +89,7 @@ impl Cluster {
     /// Lists the topics that were ever frozen or a mirror, or with `all` every topic.
     pub(super) async fn list(&self, all: bool) -> Result<Listing, Failure> {
         let request = Request::get("/admin/mirrors").query_opt("all", all.then_some(true));
-        let listing: Listing = self.client.transport().json(request).await?;
+        let listing: Listing = self.client.transport().json(request.probed()).await?;
 
         // Old metadata would make a worker believe that it has lost its topics.
         if listing.at < self.changed_at.get() {
@@ -145,7 +149,7 @@ impl Cluster {
                 at: Some(self.changed_at.get()),
                 topics: some.to_vec(),
             };
-            let request = post("/mirror/settle").json(&body);
+            let request = post("/mirror/settle").json(&body).probed();
             let settled: Settled = self.client.transport().json(request).await?;
             all.stamp = all.stamp.wrapping_add(settled.stamp);
             all.unfinished_redrives.extend(settled.unfinished_redrives);
@@ -204,7 +208,7 @@ impl Cluster {
     }
 
     async fn export(&self, export: &Export) -> Result<Vec<(Outcome<Exported>, Bytes)>, Failure> {
-        let request = post("/mirror/export").json(export);
+        let request = post("/mirror/export").json(export).probed();
         let answer = self.client.transport().send(request).await?;
         let pages = unframe(answer.body.clone()).ok_or_else(malformed)?;
         one_each(pages, export.positions.len())
@@ -220,7 +224,7 @@ impl Cluster {
         drop(parts);
 
         let request = post("/mirror/import").body(FRAMED_MEDIA_TYPE, body);
-        let imported: Imported = self.client.transport().json(request).await?;
+        let imported: Imported = self.client.transport().json(request.probed()).await?;
         one_each(imported.ends, count)
     }
 
@@ -262,8 +266,9 @@ impl Cluster {
             next = page.next;
         }
 
-        let listed = self.client.admin().groups().await?.groups;
-        let mut described = futures::stream::iter(listed)
+        let request = Request::get("/groups").probed();
+        let listed: GroupList = self.client.transport().json(request).await?;
+        let mut described = futures::stream::iter(listed.groups)
             .map(|group| self.describe(group.group_id))
             .buffered(GROUPS_AT_ONCE);
         while let Some(found) = described.try_next().await? {
@@ -276,7 +281,8 @@ impl Cluster {
 
     /// Returns `None` if the group was deleted after it was listed.
     async fn describe(&self, group: String) -> Result<Option<GroupStatus>, Failure> {
-        match self.client.admin().group_status(&group).await {
+        let request = Request::get(format!("/groups/{}", segment(&group))).probed();
+        match self.client.transport().json::<GroupStatus>(request).await {
             Ok(status) => Ok(Some(status)),
             Err(error) if error.problem_code() == Some(ProblemCode::GroupNotFound) => Ok(None),
             Err(error) => Err(error.into()),
@@ -299,6 +305,7 @@ impl Cluster {
             .header(METADATA_VERSION_HEADER, version)
             .query("cursor", cursor)
             .patience(STATE_TIMEOUT)
+            .probed()
     }
 }
 

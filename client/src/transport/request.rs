@@ -30,6 +30,7 @@ pub struct Request {
     /// Whether brokers may delay the response until data is available, as in a long-poll.
     pub(super) waits: bool,
     pub(super) deadline: Option<Duration>,
+    pub(super) is_probed: bool,
 }
 
 impl Request {
@@ -46,6 +47,7 @@ impl Request {
             patience: None,
             waits: false,
             deadline: None,
+            is_probed: false,
         }
     }
 
@@ -130,6 +132,17 @@ impl Request {
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = Some(deadline);
+        self
+    }
+
+    /// Probes the broker every second while an attempt is in flight. If the broker misses a probe
+    /// and another one responds, the attempt ends before its timeout, with an unknown outcome, and
+    /// the [deadline](Request::deadline) starts again. That happens at most three times.
+    ///
+    /// A hung broker may still apply the request when it resumes, even after later requests.
+    #[must_use]
+    pub fn probed(mut self) -> Self {
+        self.is_probed = true;
         self
     }
 }

@@ -1,4 +1,5 @@
-//! A leader of each cluster hangs or is cut off, and stays so during the promotion.
+//! The broker that the mirror contacts in each cluster hangs or is cut off, and stays so during the
+//! promotion.
 
 use super::{await_committed, clusters, command, commit, create, publish, run_command};
 use anyhow::ensure;
@@ -12,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::process::Command;
 
-/// The worker waits up to 30 s for a broker that hangs, before it uses another one.
+/// Covers a failover, and the timeout of a change that was sent to a broker that hangs.
 const CATCH_UP_MAX: Duration = Duration::from_secs(90);
 const PUBLISH: &str = "/topics/events/publish";
 
@@ -22,7 +23,14 @@ enum Fault {
     CutOff,
 }
 
-/// A cluster, with the broker that first leads the topic `events` and gets the fault.
+/// The faulty broker's first role for the topic `events`.
+#[derive(Clone, Copy)]
+enum Role {
+    Leader,
+    Follower,
+}
+
+/// A cluster, with the broker that gets the fault.
 struct Side {
     cluster: Arc<Cluster>,
     topic: Topic,
@@ -30,10 +38,14 @@ struct Side {
 }
 
 impl Side {
-    async fn new(cluster: Cluster) -> Self {
+    async fn new(cluster: Cluster, role: Role) -> Self {
         let cluster = Arc::new(cluster);
         let topic = Topic::named(&cluster, "events");
-        let faulty = topic.leader().await;
+        let leader = topic.leader().await;
+        let faulty = match role {
+            Role::Leader => leader,
+            Role::Follower => cluster.others(leader)[0],
+        };
         Self {
             cluster,
             topic,
@@ -73,7 +85,7 @@ impl Side {
     /// Repeats a request to the faulty broker until it is rejected with `status`.
     async fn await_rejection(&self, path: &str, body: Value, status: u16) {
         let url = format!("{}{path}", self.cluster.url(self.faulty));
-        eventually("the former leader rejects it", CATCH_UP_MAX, async || {
+        eventually("the faulty broker rejects it", CATCH_UP_MAX, async || {
             let response = Http::new().post_json(&url, &body).await?;
             ensure!(response.status == status, "{response}");
             Ok(())
@@ -125,7 +137,7 @@ impl Side {
 }
 
 /// Starts two clusters, and lets a first worker create the mirror, so that both have a leader.
-async fn start(settings: fn() -> Settings) -> (Side, Side) {
+async fn start(settings: fn() -> Settings, role: Role) -> (Side, Side) {
     let (source, target) = clusters(settings).await;
     create(&source, json!({"name": "events"})).await;
     publish(&source, "events", 0..2).await;
@@ -134,7 +146,7 @@ async fn start(settings: fn() -> Settings) -> (Side, Side) {
     let mut worker = run_command(&source, &target, "events").spawn().unwrap();
     await_committed(&target, "readers", 0).await;
     worker.kill().await.unwrap();
-    (Side::new(source).await, Side::new(target).await)
+    (Side::new(source, role).await, Side::new(target, role).await)
 }
 
 fn via_faulty(mut command: Command, source: &Side, target: &Side) -> Command {
@@ -144,9 +156,9 @@ fn via_faulty(mut command: Command, source: &Side, target: &Side) -> Command {
     command
 }
 
-async fn catches_up_and_is_promoted(settings: fn() -> Settings, fault: Fault) {
+async fn catches_up_and_is_promoted(settings: fn() -> Settings, role: Role, fault: Fault) {
     let _alone = alone().await;
-    let (source, target) = start(settings).await;
+    let (source, target) = start(settings, role).await;
     let run = run_command(&source.cluster, &target.cluster, "events");
     let _worker = via_faulty(run, &source, &target).spawn().unwrap();
     let mut acknowledged = vec![source.advance("before the faults").await];
@@ -174,7 +186,7 @@ async fn catches_up_and_is_promoted(settings: fn() -> Settings, fault: Fault) {
     target.await_copy(&acknowledged).await;
     acknowledged.push(target.advance("after the promotion").await);
 
-    // The former leaders have missed the promotion, and must not undo it.
+    // The faulty brokers have missed the promotion, and must not undo it.
     source.heal(fault);
     target.heal(fault);
     let healthy = source.cluster.others(source.faulty)[0];
@@ -186,9 +198,15 @@ async fn catches_up_and_is_promoted(settings: fn() -> Settings, fault: Fault) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "waits for the timeouts of requests: make mirror-faults"]
+#[ignore = "waits for two failovers: make mirror-faults"]
 async fn a_mirror_catches_up_and_is_promoted_while_leaders_are_stopped() {
-    catches_up_and_is_promoted(Settings::default, Fault::Stopped).await;
+    catches_up_and_is_promoted(Settings::default, Role::Leader, Fault::Stopped).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "waits for two failovers: make mirror-faults"]
+async fn a_mirror_catches_up_and_is_promoted_while_contacted_followers_are_stopped() {
+    catches_up_and_is_promoted(Settings::default, Role::Follower, Fault::Stopped).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -199,5 +217,5 @@ async fn a_mirror_catches_up_and_is_promoted_while_leaders_are_cut_off() {
         discovery: false,
         ..Settings::with_proxies()
     };
-    catches_up_and_is_promoted(settings, Fault::CutOff).await;
+    catches_up_and_is_promoted(settings, Role::Leader, Fault::CutOff).await;
 }
