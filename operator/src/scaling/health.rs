@@ -4,6 +4,25 @@ use pubsub_core::ids::BrokerId;
 use pubsub_core::wire::admin::{BrokerDescription, BrokerStanding, TopicDescription};
 use std::collections::BTreeSet;
 
+/// What one pass has learned about the cluster's health.
+#[derive(Debug)]
+pub(super) enum Inquiry {
+    /// The brokers were not asked, so nothing is known.
+    NotAsked,
+    /// The brokers were asked, and none of this cluster reported a controller.
+    NoController,
+    Reported(Health),
+}
+
+impl Inquiry {
+    pub(super) fn health(&self) -> Option<&Health> {
+        match self {
+            Self::Reported(health) => Some(health),
+            Self::NotAsked | Self::NoController => None,
+        }
+    }
+}
+
 /// The state of a cluster that has a controller. All numbers in sets are broker ids.
 #[derive(Clone, Debug)]
 pub(super) struct Health {

@@ -1,6 +1,6 @@
 //! Decides whether to replace a *stranded* volume: one that no ready node can mount.
 
-use super::health::Health;
+use super::health::Inquiry;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -44,25 +44,29 @@ fn joined(requirements: &Value, write: fn(&str, &str) -> String) -> Option<Strin
     Some(parts.join(","))
 }
 
-/// Returns the broker whose stranded volume may be replaced now, or why there is none.
+/// Returns the broker whose stranded volume may be replaced now, or why there is none. Returns
+/// `Ok(None)` if the brokers have not been asked yet, which is no obstacle to report.
 ///
 /// A broker with a new volume is not ready until it has copied its data. Waiting for every broker
 /// that is not stranded therefore replaces one volume at a time.
 pub(super) fn choose(
     stranded: &BTreeSet<u32>,
     unready: &BTreeSet<u32>,
-    health: Option<&Health>,
-) -> Result<u32, String> {
+    inquiry: &Inquiry,
+) -> Result<Option<u32>, String> {
+    if matches!(inquiry, Inquiry::NotAsked) {
+        return Ok(None);
+    }
     if let Some(other) = unready.difference(stranded).next() {
         return Err(format!("broker {other} is not ready"));
     }
-    let health = health.ok_or("no broker reports a controller")?;
+    let health = inquiry.health().ok_or("no broker reports a controller")?;
 
     let mut refusal = String::new();
     for id in stranded {
         match health.needs_volume(*id) {
             Some(need) => refusal = need,
-            None => return Ok(*id),
+            None => return Ok(Some(*id)),
         }
     }
     Err(refusal)
@@ -72,7 +76,7 @@ pub(super) fn choose(
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::scaling::health::Placement;
+    use crate::scaling::health::{Health, Placement};
     use rand::rngs::StdRng;
     use rand::{RngExt, SeedableRng};
     use serde_json::json;
@@ -91,6 +95,15 @@ mod tests {
         let excluded = volume(json!({"matchExpressions": on("NotIn")}));
         assert_eq!(node_selectors(&excluded), None);
         assert_eq!(node_selectors(&json!({"spec": {}})), None);
+    }
+
+    #[test]
+    fn a_missing_controller_is_reported_only_after_the_brokers_were_asked() {
+        let lost = BTreeSet::from([1]);
+        assert_eq!(choose(&lost, &lost, &Inquiry::NotAsked), Ok(None));
+
+        let refusal = choose(&lost, &lost, &Inquiry::NoController).unwrap_err();
+        assert_eq!(refusal, "no broker reports a controller");
     }
 
     fn subset(random: &mut StdRng, of: &BTreeSet<u32>, share: f64) -> BTreeSet<u32> {
@@ -122,8 +135,9 @@ mod tests {
                 partitions: partitions.collect(),
             };
 
-            assert!(choose(&stranded, &unready, None).is_err());
-            let Ok(id) = choose(&stranded, &unready, Some(&health)) else {
+            assert!(choose(&stranded, &unready, &Inquiry::NoController).is_err());
+            let inquiry = Inquiry::Reported(health.clone());
+            let Ok(Some(id)) = choose(&stranded, &unready, &inquiry) else {
                 continue;
             };
             replaced += 1;

@@ -2,7 +2,7 @@
 //! carries out their decisions.
 
 use super::cluster::Cluster;
-use super::health::Health;
+use super::health::{Health, Inquiry};
 use super::manifest::{count, is_held};
 use super::pods::{BrokerPod, FAULT_AFTER, condition};
 use super::report::{Finding, Phase, Report};
@@ -42,7 +42,7 @@ pub(super) struct Assessment {
     pub(super) decision: Decision,
     /// How long each pod has not been ready. A missing pod has zero.
     unready: BTreeMap<u32, Duration>,
-    health: Option<Health>,
+    inquiry: Inquiry,
 }
 
 impl Assessment {
@@ -55,7 +55,7 @@ impl Assessment {
                 finding,
             },
             unready: BTreeMap::new(),
-            health: None,
+            inquiry: Inquiry::NotAsked,
         }
     }
 }
@@ -102,22 +102,22 @@ impl Supervisor<'_> {
         // Listing all partitions is expensive, so do it only if a decision depends on them.
         let needs_health = rollout.outdated().next().is_some()
             || unready.values().any(|time| *time >= FAULT_AFTER);
-        let health = if needs_health {
+        let inquiry = if needs_health {
             let health = self.health().await;
             health
                 .inspect_err(|error| debug!(%error, "the cluster's health is unknown"))
-                .ok()
+                .map_or(Inquiry::NoController, Inquiry::Reported)
         } else {
-            None
+            Inquiry::NotAsked
         };
         let since = silent_since.unwrap_or_else(Instant::now);
-        *silent_since = (needs_health && health.is_none()).then_some(since);
+        *silent_since = matches!(inquiry, Inquiry::NoController).then_some(since);
 
         // An election, or a request to the broker that is stopping, is no reason to interrupt a
         // rollout that was safe a moment ago.
         let is_rolling = !is_changing && !is_held(live);
         let rollout = Rollout {
-            health: health.as_ref(),
+            health: inquiry.health(),
             trusts_readiness: is_rolling || since.elapsed() >= SILENCE_MAX,
             ..rollout
         };
@@ -125,7 +125,7 @@ impl Supervisor<'_> {
         Assessment {
             decision,
             unready,
-            health,
+            inquiry,
         }
     }
 
@@ -181,7 +181,8 @@ impl Supervisor<'_> {
         Ok(Finding::new(Phase::Progressing, "Updating", message))
     }
 
-    /// Returns `None` if no volume has been stranded for the time `after`.
+    /// Returns `None` if no volume has been stranded for the time `after`, or if the brokers have
+    /// not been asked yet.
     async fn replace_stranded(
         &self,
         assessment: &Assessment,
@@ -189,8 +190,6 @@ impl Supervisor<'_> {
     ) -> anyhow::Result<Option<Finding>> {
         let claims: Api<PersistentVolumeClaim> =
             Api::namespaced(self.context.kube.clone(), self.namespace());
-        // Any earlier, the assessment lacks the cluster's health, as if there were no controller.
-        let after = after.max(FAULT_AFTER);
         let mut candidates = BTreeMap::new();
         for (id, pod) in self.pods {
             if assessment.unready.get(id).is_none_or(|time| *time < after) {
@@ -211,8 +210,9 @@ impl Supervisor<'_> {
 
         let ids: BTreeSet<u32> = candidates.keys().copied().collect();
         let unready: BTreeSet<u32> = assessment.unready.keys().copied().collect();
-        let (pod, claim) = match stranded::choose(&ids, &unready, assessment.health.as_ref()) {
-            Ok(id) => &candidates[&id],
+        let (pod, claim) = match stranded::choose(&ids, &unready, &assessment.inquiry) {
+            Ok(Some(id)) => &candidates[&id],
+            Ok(None) => return Ok(None),
             Err(why) => {
                 let name = first.name_any();
                 let message = format!("no ready node can mount {name}, but it is kept: {why}");
