@@ -88,8 +88,12 @@ impl Rollout<'_> {
     /// Returns why broker `id` is not expected to start without help.
     fn fault(&self, id: u32) -> Option<&str> {
         let pod = self.pods.get(&id)?;
-        let is_live = self.health.is_some_and(|health| health.live.contains(&id));
-        let is_overdue = !is_live && pod.unready_for >= Some(JOIN_WITHIN);
+        // A broker that copies its data is live but not ready, possibly for hours. One failed
+        // request for the cluster's health must not make it count as failing.
+        let is_down = self
+            .health
+            .map_or(self.trusts_readiness, |health| !health.live.contains(&id));
+        let is_overdue = is_down && pod.unready_for >= Some(JOIN_WITHIN);
         pod.fault
             .as_deref()
             .or(is_overdue.then_some("has not joined the cluster for five minutes"))

@@ -218,6 +218,21 @@ fn a_broker_that_never_joins_is_replaced_without_a_reported_fault() {
 }
 
 #[test]
+fn a_broker_that_is_catching_up_is_not_replaced_while_its_health_is_briefly_unknown() {
+    let mut world = World::new("b", [starting("a"), ready("a"), ready("a")]);
+    world.pods.get_mut(&1).unwrap().unready_for = Some(JOIN_WITHIN);
+    let mut health = world.health();
+    health.live.insert(1);
+    assert_eq!(world.rollout(Some(&health)).decide().replace, None);
+
+    let mut rollout = world.rollout(None);
+    assert_eq!(rollout.decide().replace, None);
+
+    rollout.trusts_readiness = true;
+    assert_eq!(rollout.decide().replace, Some(1));
+}
+
+#[test]
 fn only_replicas_that_can_catch_up_hold_a_rollout() {
     let mut world = World::new("b", [ready("a"), ready("a"), ready("a")]);
     let mut health = world.health();
