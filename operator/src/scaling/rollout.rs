@@ -2,8 +2,8 @@
 //!
 //! A rolling update replaces the outdated pod with the highest id as soon as all pods above it are
 //! ready, whatever state the other brokers are in. The operator *holds* the rollout whenever that
-//! would be unsafe, by setting the update strategy to `OnDelete`. It replaces only
-//! pods whose broker does not run. See `docs/internals/adr`, "The operator holds unsafe rollouts".
+//! would be unsafe, by setting the update strategy to `OnDelete`. It replaces only failing pods.
+//! See `docs/internals/adr`, "The operator holds unsafe rollouts".
 
 use super::health::Health;
 use super::pods::BrokerPod;
@@ -108,7 +108,14 @@ impl Rollout<'_> {
             .values()
             .any(|pod| pod.is_ready() && pod.revision.as_deref() == self.revision(id));
         let is_on_trial = self.unready().any(|other| !self.is_outdated(other));
-        self.fault(id).is_some() && !(is_proven && is_on_trial)
+
+        // A broker can run in a failing pod, for example beside a sidecar that crashes. The health
+        // does not show yet that another broker is about to stop, so wait for that one too.
+        let must_keep_running = self.health.is_some_and(|health| {
+            let is_needed = health.needs(id, &BTreeSet::new()).is_some();
+            health.live.contains(&id) && (is_on_trial || is_needed)
+        });
+        self.fault(id).is_some() && !(must_keep_running || (is_proven && is_on_trial))
     }
 
     /// Returns why Kubernetes must not continue with the outdated pod `next` and those below it.

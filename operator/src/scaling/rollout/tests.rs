@@ -233,6 +233,26 @@ fn a_broker_that_is_catching_up_is_not_replaced_while_its_health_is_briefly_unkn
 }
 
 #[test]
+fn a_failing_pod_whose_broker_runs_is_replaced_only_if_the_cluster_can_do_without_it() {
+    let mut health = World::new("a", [ready("a"), ready("a"), ready("a")]).health();
+    let world = World::new("b", [failing("a"), failing("a"), failing("a")]);
+    assert_eq!(world.rollout(Some(&health)).decide().replace, Some(3));
+
+    let terminating = BrokerPod {
+        revision: None,
+        ..starting("a")
+    };
+    let world = World::new("b", [failing("a"), failing("a"), terminating]);
+    let decision = world.rollout(Some(&health)).decide();
+    assert_eq!((decision.hold, decision.replace), (true, None));
+
+    let world = World::new("b", [ready("a"), ready("a"), failing("a")]);
+    health.partitions[0].isr.remove(&1);
+    let decision = world.rollout(Some(&health)).decide();
+    assert_eq!((decision.hold, decision.replace), (true, None));
+}
+
+#[test]
 fn only_replicas_that_can_catch_up_hold_a_rollout() {
     let mut world = World::new("b", [ready("a"), ready("a"), ready("a")]);
     let mut health = world.health();
