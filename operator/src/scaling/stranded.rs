@@ -106,6 +106,28 @@ mod tests {
         assert_eq!(refusal, "no broker reports a controller");
     }
 
+    #[test]
+    fn a_volume_is_kept_until_min_isr_other_replicas_are_in_sync() {
+        let lost = BTreeSet::from([1]);
+        let choose_with = |isr: [u32; 2]| {
+            let partition = Placement {
+                name: "orders/0".to_owned(),
+                replicas: [1, 2, 3].into(),
+                isr: isr.into(),
+                min_isr: 2,
+            };
+            let health = Health {
+                live: [2, 3].into(),
+                voters: [1, 2, 3].into(),
+                partitions: vec![partition],
+            };
+            choose(&lost, &lost, &Inquiry::Reported(health))
+        };
+
+        assert!(choose_with([1, 2]).is_err());
+        assert_eq!(choose_with([2, 3]), Ok(Some(1)));
+    }
+
     fn subset(random: &mut StdRng, of: &BTreeSet<u32>, share: f64) -> BTreeSet<u32> {
         let ids = of.iter().copied();
         ids.filter(|_| random.random_bool(share)).collect()
