@@ -9,6 +9,8 @@ use pubsub_core::wire::admin::{
     BrokerDescription, BrokerList, Metadata, TopicDescription, TopicList,
 };
 use pubsub_core::wire::client::CLUSTER_ID_HEADER;
+use serde::Deserialize;
+use std::collections::BTreeSet;
 
 /// The timeout that is sent with each request that changes the cluster, such as a drain, in
 /// milliseconds. It is shorter than the client's response timeout, so that the broker can still
@@ -56,6 +58,18 @@ impl Cluster {
     pub(super) async fn topics_with_internal(&self) -> Result<Vec<TopicDescription>, CallError> {
         let request = Request::get("/admin/topics").query("internal", true);
         Ok(self.call(request).await?.json::<TopicList>()?.topics)
+    }
+
+    /// Returns the brokers that should vote but cannot, for example because their volume is new.
+    pub(super) async fn brokers_without_vote(&self) -> Result<BTreeSet<u32>, CallError> {
+        #[derive(Deserialize)]
+        struct Body {
+            #[serde(default)]
+            brokers_without_vote: BTreeSet<u32>,
+        }
+
+        let response = self.send(Method::GET, "/healthz/cluster").await?;
+        Ok(response.json::<Body>()?.brokers_without_vote)
     }
 
     pub(super) async fn drain(&self, broker: u32) -> Result<BrokerDescription, CallError> {

@@ -29,6 +29,8 @@ pub(super) struct Health {
     /// The brokers that are not fenced.
     pub(super) live: BTreeSet<u32>,
     pub(super) voters: BTreeSet<u32>,
+    /// The brokers that should vote but cannot. They are not among the `voters`.
+    pub(super) without_vote: BTreeSet<u32>,
     pub(super) partitions: Vec<Placement>,
 }
 
@@ -46,7 +48,11 @@ pub(super) struct Placement {
 impl Health {
     /// Returns `None` if the responding broker knows no controller, because its metadata may then
     /// be stale. `topics` must include the internal topics.
-    pub(super) fn new(brokers: &[BrokerDescription], topics: &[TopicDescription]) -> Option<Self> {
+    pub(super) fn new(
+        brokers: &[BrokerDescription],
+        topics: &[TopicDescription],
+        without_vote: BTreeSet<u32>,
+    ) -> Option<Self> {
         if !brokers.iter().any(|broker| broker.controller) {
             return None;
         }
@@ -66,6 +72,7 @@ impl Health {
         Some(Self {
             live: those(|broker| broker.state != BrokerStanding::Fenced),
             voters: those(|broker| broker.voter),
+            without_vote,
             partitions: partitions.collect(),
         })
     }
@@ -89,6 +96,20 @@ impl Health {
         if self.voters.contains(&id) && staying * 2 <= voters && staying + 1 < voters {
             return Some(format!(
                 "without broker {id}, only {staying} of {voters} voters would be up"
+            ));
+        }
+
+        // A broker that has lost its vote may be ready, and still counts towards the majority's
+        // size. If the voters are no majority of both sets, the cluster is only adding voters.
+        let seats = voters + self.without_vote.len();
+        let regaining = self.without_vote.intersection(returning).count();
+        if let Some(other) = self.without_vote.difference(returning).next()
+            && self.voters.contains(&id)
+            && voters * 2 > seats
+            && (staying + regaining) * 2 <= seats
+        {
+            return Some(format!(
+                "broker {id} is needed while broker {other} has no vote"
             ));
         }
 

@@ -119,6 +119,7 @@ mod tests {
             let health = Health {
                 live: [2, 3].into(),
                 voters: [1, 2, 3].into(),
+                without_vote: BTreeSet::new(),
                 partitions: vec![partition],
             };
             choose(&lost, &lost, &Inquiry::Reported(health))
@@ -154,6 +155,7 @@ mod tests {
             let health = Health {
                 live,
                 voters: (1..=3).collect(),
+                without_vote: BTreeSet::new(),
                 partitions: partitions.collect(),
             };
 

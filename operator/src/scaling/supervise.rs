@@ -139,7 +139,8 @@ impl Supervisor<'_> {
 
         let brokers = cluster.brokers().await?;
         let topics = cluster.topics_with_internal().await?;
-        Health::new(&brokers, &topics).context("there is no controller")
+        let without_vote = cluster.brokers_without_vote().await?;
+        Health::new(&brokers, &topics, without_vote).context("there is no controller")
     }
 
     /// Replaces at most one pod or one stranded volume, and returns the state to report. The

@@ -75,6 +75,7 @@ impl World {
         Health {
             live: self.live(),
             voters: (1..=3).collect(),
+            without_vote: BTreeSet::new(),
             partitions: partitions.collect(),
         }
     }
@@ -279,6 +280,24 @@ fn a_voter_that_is_down_holds_a_rollout_although_its_pod_looks_ready() {
         ..world.health()
     };
     assert!(world.rollout(Some(&health)).decide().hold);
+}
+
+#[test]
+fn a_ready_broker_that_has_lost_its_vote_holds_a_rollout() {
+    let world = World::new("b", [ready("a"), ready("a"), ready("a")]);
+    let lost = Health {
+        voters: [2, 3].into(),
+        without_vote: [1].into(),
+        ..world.health()
+    };
+    assert!(world.rollout(Some(&lost)).decide().hold);
+
+    let growing = Health {
+        voters: [1].into(),
+        without_vote: [2, 3].into(),
+        ..world.health()
+    };
+    assert!(!world.rollout(Some(&growing)).decide().hold);
 }
 
 #[test]
