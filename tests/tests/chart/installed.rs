@@ -532,6 +532,30 @@ async fn an_existing_cluster_secret_stays_in_the_release() {
 
 #[tokio::test]
 #[ignore = "needs an API server: make operator"]
+async fn every_pod_prefers_a_rotated_cluster_secret_to_the_generated_one() {
+    let place = TestNamespace::new("rotated").await;
+    let objects = place.upgrade("pubsub", "broker.log=info").unwrap();
+    let generated = json!([{"secretRef": {"name": "pubsub-cluster"}}]);
+    let key = json!({"name": "pubsub-cluster", "key": "cluster-secret-rotated", "optional": true});
+    let expected = [
+        json!({"name": "cluster-secret", "valueFrom": {"secretKeyRef": key}}),
+        json!({"name": "PUBSUB_CLUSTER_SECRET", "value": "$(cluster-secret)"}),
+    ];
+
+    let workloads = objects::pods(&objects).filter(|(object, _)| !object.is_hook());
+    let workloads: Vec<_> = workloads.collect();
+    assert_eq!(workloads.len(), 3, "brokers, discovery, operator");
+    for (object, pod) in workloads {
+        let container = &pod["containers"][0];
+        assert_eq!(container["envFrom"], generated, "{object}");
+        // Kubernetes expands only the variables that are defined earlier.
+        let mut pairs = container["env"].as_array().unwrap().windows(2);
+        assert!(pairs.any(|pair| *pair == expected), "{object}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs an API server: make operator"]
 async fn a_release_whose_only_broker_was_stopped_starts_it_again() {
     let place = TestNamespace::new("stopped").await;
     for replicas in [1, 0] {

@@ -1,6 +1,6 @@
 //! What the chart renders for supervised rollouts and lost nodes.
 
-use crate::helm::render;
+use crate::helm::{notes, render};
 use crate::objects::{self, Object};
 use serde_json::json;
 
@@ -45,6 +45,26 @@ fn the_gate_has_the_operators_pod_labels_and_admits_no_connections() {
     assert_eq!(gate["template"]["metadata"]["labels"]["egress"], "api");
     let closed = json!({"podSelector": gate["selector"], "policyTypes": ["Ingress"]});
     assert_eq!(*policy, closed);
+}
+
+#[test]
+fn the_operator_is_asked_to_replace_stranded_volumes_only_on_request() {
+    let seconds = |settings: &str| {
+        let objects = rendered(settings);
+        let map = find(&objects, "ConfigMap", "pubsub-broker").unwrap();
+        map.value["data"]["strandedSeconds"].clone()
+    };
+    assert!(seconds("broker.managed=true").is_null());
+    let requested = "broker.managed=true,broker.replaceStrandedVolumesAfter=15m";
+    assert_eq!(seconds(requested), "900");
+}
+
+#[test]
+fn the_notes_promise_to_tolerate_a_loss_only_with_enough_voters_and_replicas() {
+    let notes = notes(&["--set", "broker.replicaCount=3"]);
+    for condition in ["has no warning about voters", "topics_with_one_replica"] {
+        assert!(notes.contains(condition), "{condition}\n{notes}");
+    }
 }
 
 #[test]

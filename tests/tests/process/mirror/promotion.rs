@@ -192,6 +192,41 @@ async fn a_planned_promotion_and_the_switch_back_lose_nothing_despite_kills() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_switch_back_under_load_loses_nothing_although_leaders_are_killed() {
+    let (old, new) = clusters(Settings::default).await;
+    create(&old, json!({"name": "events", "partitions": PARTITIONS})).await;
+    create(&old, json!({"name": "jobs"})).await;
+    publish(&old, "events", 0..3).await;
+    let mut first = start_worker(&old, &new, "*");
+    for path in ["/admin/topics/events", "/admin/topics/jobs"] {
+        await_field(&new, path, "/mirror/copy/has_snapshot", json!(true)).await;
+    }
+    first.kill().await.unwrap();
+    promote(&old, &new).await;
+    consume_some(&new).await;
+
+    let switch_back = async {
+        let mut worker = start_worker(&new, &old, "*");
+        await_committed(&old, "readers", 5).await;
+        tokio::join!(restart_leader(&new), restart_leader(&old));
+        worker.kill().await.unwrap();
+        promote(&new, &old).await;
+    };
+    let (acknowledged, ()) = tokio::join!(publish_until_frozen(&new), switch_back);
+
+    assert!(!acknowledged.is_empty());
+    for partition in 0..PARTITIONS {
+        let copied = await_copy(&new, &old, "events", partition).await;
+        for (_, offset, value) in acknowledged.iter().filter(|it| it.0 == partition) {
+            let is_it = |record: &Value| record["offset"] == *offset && record["value"] == *value;
+            assert!(copied.iter().any(is_it), "{value} at {partition}/{offset}");
+        }
+    }
+    await_committed(&old, "readers", 5).await;
+    assert_eq!(attempts(&take(&old, 2).await), json!([[0, 1], [4, 2]]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_planned_promotion_waits_for_an_open_transaction() {
     let (source, target) = clusters(one_broker).await;
     create(&source, json!({"name": "t"})).await;
@@ -340,6 +375,28 @@ async fn a_forced_promotion_reports_its_ends_and_a_worker_that_wakes_changes_not
         let said = String::from_utf8_lossy(&said);
         assert!(said.contains("both clusters accept writes"), "{said}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forced_promotion_says_what_may_be_missing() {
+    let (source, target) = clusters(one_broker).await;
+    create(&source, json!({"name": "t"})).await;
+    publish(&source, "t", 0..5).await;
+    let mut worker = start_worker(&source, &target, "t");
+    await_copy(&source, &target, "t", 0).await;
+    worker.kill().await.unwrap();
+    source.kill9(1);
+
+    let forced = output(&mut command(&source, &target, &["promote", "--force"])).await;
+    assert!(forced.status.success(), "{forced:?}");
+    let printed = String::from_utf8_lossy(&forced.stdout);
+    let is_end = |line: &str| line.split_whitespace().take(3).eq(["t", "0", "5"]);
+    assert!(printed.lines().any(is_end), "{printed}");
+    assert!(
+        printed.contains("at or after these ends are missing"),
+        "{printed}"
+    );
+    publish(&target, "t", 5..6).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
