@@ -18,11 +18,14 @@ const IMAGE: &str = "pubsub-prometheus:test";
 const SETTINGS: &str = "crds.install=false,metrics.serviceMonitor.enabled=true,metrics.serviceMonitor.interval=2s,\
                         metrics.prometheusRule.enabled=true";
 const DEADLINE: Duration = Duration::from_secs(120);
-/// Metrics that are absent in this test, because they have series only after a fault or during a
-/// Kafka transaction.
+/// Metrics that are absent in this test, because they have series only after a fault, with TLS, or
+/// during a Kafka transaction.
 const ABSENT_HERE: &[&str] = &[
     "pubsub_alarms_total",
+    "pubsub_broker_fault",
+    "pubsub_replica_losses_total",
     "pubsub_operator_errors_total",
+    "pubsub_certificate_expiring",
     "pubsub_last_stable_offset",
 ];
 
@@ -227,17 +230,24 @@ fn expressions(rules: &Value) -> Vec<String> {
 
 /// Returns the series selectors in a PromQL expression, with two changes. `!=` becomes `=`, so that
 /// the selector matches the series of a healthy cluster. Each selector also requires every label in
-/// the expression's `by` and `on` clauses, except those that `label_replace` adds.
+/// the expression's `by` and `on` clauses, except those that `label_replace` adds. The right side
+/// of `and on` only filters, so it needs no label of a `by` clause.
 fn selectors(expression: &str) -> Vec<String> {
-    let lists = [" by (", " on ("]
-        .into_iter()
-        .flat_map(|word| expression.split(word).skip(1));
-    let labels = lists.flat_map(|rest| rest.split(')').next().unwrap().split(", "));
-    let required: String = labels
-        .filter(|label| !expression.contains(&format!(r#", "{label}", "#)))
-        .map(|label| format!(r#"{label}!="", "#))
-        .collect();
+    let required_by = |word: &str| -> String {
+        let lists = expression.split(word).skip(1);
+        let labels = lists.flat_map(|rest| rest.split(')').next().unwrap().split(", "));
+        labels
+            .filter(|label| !expression.contains(&format!(r#", "{label}", "#)))
+            .map(|label| format!(r#"{label}!="", "#))
+            .collect()
+    };
     let selector = |(start, _)| {
+        let mut required = required_by(" on (");
+        let before: &str = &expression[..start];
+        if !before.contains(" and on (") {
+            required += &required_by(" by (");
+        }
+
         let rest: &str = &expression[start..];
         let (name, rest) = rest.split_at(
             rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_')
