@@ -136,6 +136,7 @@ mod tests {
                 config: TopicConfig::with_copies(1, 1),
             },
             mirror: Status::default(),
+            copied_ends: Vec::new(),
         };
         let mut reserved = topic.clone();
         reserved.mirror.mode = Mode::Frozen;
