@@ -18,6 +18,8 @@ pub(super) struct BrokerPod {
     pub(super) unready_for: Option<Duration>,
     /// Why Kubernetes cannot run the broker, as a phrase that follows the pod's name.
     pub(super) fault: Option<String>,
+    /// Whether the pod has a fault although the broker's own container is ready.
+    pub(super) is_only_sidecar_failing: bool,
 }
 
 impl BrokerPod {
@@ -49,6 +51,7 @@ impl BrokerPod {
         Self {
             revision: (!is_terminating).then(|| revision.to_owned()),
             unready_for,
+            is_only_sidecar_failing: fault.is_some() && !is_terminating && is_broker_ready(pod),
             fault,
         }
     }
@@ -64,6 +67,14 @@ pub(super) fn condition<'a>(object: &'a Value, type_: &str) -> &'a Value {
     conditions
         .and_then(|all| all.iter().find(|one| one["type"] == type_))
         .unwrap_or(&Value::Null)
+}
+
+fn is_broker_ready(pod: &Value) -> bool {
+    let containers = pod["status"]["containerStatuses"].as_array();
+    containers
+        .into_iter()
+        .flatten()
+        .any(|container| container["name"] == "broker" && container["ready"] == true)
 }
 
 fn fault(pod: &Value) -> Option<String> {
@@ -138,6 +149,20 @@ mod tests {
             let pod = json!({"metadata": {"creationTimestamp": EPOCH}, "status": status});
             assert_eq!(after(9, &pod).fault, None);
             assert_eq!(after(10, &pod).fault.as_deref(), fault);
+        }
+    }
+
+    #[test]
+    fn a_failing_sidecar_is_distinguished_from_a_failing_broker() {
+        let crashing = json!({"waiting": {"reason": "CrashLoopBackOff"}});
+        for (ready, failing, expected) in [("broker", "proxy", true), ("proxy", "broker", false)] {
+            let containers = json!([
+                {"name": ready, "ready": true},
+                {"name": failing, "ready": false, "state": crashing},
+            ]);
+            let status = json!({"containerStatuses": containers});
+            let pod = json!({"metadata": {"creationTimestamp": EPOCH}, "status": status});
+            assert_eq!(after(10, &pod).is_only_sidecar_failing, expected);
         }
     }
 

@@ -111,11 +111,25 @@ impl Rollout<'_> {
 
         // A broker can run in a failing pod, for example beside a sidecar that crashes. The health
         // does not show yet that another broker is about to stop, so wait for that one too.
-        let must_keep_running = self.health.is_some_and(|health| {
-            let is_needed = health.needs(id, &BTreeSet::new()).is_some();
-            health.live.contains(&id) && (is_on_trial || is_needed)
-        });
+        let must_keep_running = self.is_running(id) && (is_on_trial || self.may_be_needed(id));
         self.fault(id).is_some() && !(must_keep_running || (is_proven && is_on_trial))
+    }
+
+    /// Without the cluster's health, this relies on the pod. The health is always unknown while a
+    /// sidecar fails in every pod, because the brokers' Service then has no endpoints.
+    fn is_running(&self, id: u32) -> bool {
+        let looks_running = |pod: &BrokerPod| pod.is_ready() || pod.is_only_sidecar_failing;
+        match self.health {
+            Some(health) => health.live.contains(&id),
+            None => self.pods.get(&id).is_some_and(looks_running),
+        }
+    }
+
+    fn may_be_needed(&self, id: u32) -> bool {
+        match self.health {
+            Some(health) => health.needs(id, &BTreeSet::new()).is_some(),
+            None => !self.trusts_readiness || self.unready().any(|other| !self.is_running(other)),
+        }
     }
 
     /// Returns why Kubernetes must not continue with the outdated pod `next` and those below it.
@@ -134,7 +148,9 @@ impl Rollout<'_> {
         }
 
         let Some(health) = self.health else {
-            let is_any_running = self.outdated().any(|id| self.fault(id).is_none());
+            let is_any_running = self
+                .outdated()
+                .any(|id| self.fault(id).is_none() || self.is_running(id));
             let message = "no broker reports a controller, so none is restarted yet";
             return (is_any_running && !self.trusts_readiness)
                 .then(|| Finding::new(Phase::Progressing, "BrokersUnreachable", message));

@@ -25,6 +25,7 @@ fn ready(revision: &str) -> BrokerPod {
         revision: Some(revision.to_owned()),
         unready_for: None,
         fault: None,
+        is_only_sidecar_failing: false,
     }
 }
 
@@ -251,6 +252,35 @@ fn a_failing_pod_whose_broker_runs_is_replaced_only_if_the_cluster_can_do_withou
     health.partitions[0].isr.remove(&1);
     let decision = world.rollout(Some(&health)).decide();
     assert_eq!((decision.hold, decision.replace), (true, None));
+}
+
+#[test]
+fn without_health_pods_with_a_failing_sidecar_are_replaced_one_at_a_time() {
+    let sidecar = || BrokerPod {
+        is_only_sidecar_failing: true,
+        ..failing(BAD)
+    };
+    let decide = |pods: Vec<BrokerPod>, trusts_readiness: bool| {
+        let world = World::new("a", pods);
+        let mut rollout = world.rollout(None);
+        rollout.trusts_readiness = trusts_readiness;
+        let decision = rollout.decide();
+        (decision.hold, decision.replace)
+    };
+
+    assert_eq!(decide(vec![sidecar(); 3], false), (true, None));
+    assert_eq!(decide(vec![sidecar(); 3], true), (true, Some(3)));
+    for (last, replace) in [(starting("a"), None), (ready("a"), Some(2))] {
+        let pods = vec![sidecar(), sidecar(), last];
+        assert_eq!(decide(pods, true), (true, replace));
+    }
+
+    // A broker that is down is replaced before one that runs.
+    let pods = vec![failing(BAD), sidecar(), sidecar()];
+    assert_eq!(decide(pods, true), (true, Some(1)));
+
+    assert_eq!(decide(vec![sidecar()], false), (true, None));
+    assert_eq!(decide(vec![sidecar()], true), (false, Some(1)));
 }
 
 #[test]
