@@ -162,9 +162,9 @@ fault-matrix: ## Check service, clients and health during each partial fault of 
 	cargo build --workspace --bins --test process
 	@$(CHAOS_WITH_CLIENTS) matrix --shard $(or $(SHARD),1/1) --cells "$(CELLS)"
 
-mirror-faults: ## Mirror and promote while a broker of each cluster is stopped or cut off
+mirror-faults: ## Mirror and promote while a broker of each cluster is stopped, cut off or killed
 	cargo build --workspace --bins --test process
-	cargo test --workspace --test process mirror::partial_faults:: -- --ignored
+	cargo test --workspace --test process -- --ignored mirror::partial_faults:: mirror::promotion_kills::
 
 soak-busy-cpu: ## Publish for ten minutes beside eight busy loops (SOAK=10m)
 	cargo build --workspace --bins

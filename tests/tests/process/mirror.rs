@@ -6,6 +6,7 @@ mod copying;
 mod export;
 mod partial_faults;
 mod promotion;
+mod promotion_kills;
 mod redrives;
 mod stale;
 

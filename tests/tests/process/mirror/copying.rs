@@ -4,9 +4,11 @@ use super::{
     WAIT_MAX, assert_read_only, await_committed, await_copy, await_field, call, clusters, command,
     commit, create, done, get, one_broker, output, publish, records, request, start_worker,
 };
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use pubsub_core::ids::TopicName;
-use pubsub_core::mirror::wire::{Extension, FRAMED_MEDIA_TYPE, Import, frame};
+use pubsub_core::mirror::wire::{
+    Action, Extension, FRAMED_MEDIA_TYPE, Import, ModeChange, Report, frame,
+};
 use pubsub_core::record::Batch;
 use pubsub_tests::cluster::Cluster;
 use pubsub_tests::cluster::await_condition::eventually;
@@ -31,6 +33,14 @@ fn keyed(key: &str, value: &str) -> Record {
         key: Some(key.into()),
         ..Record::of(value)
     }
+}
+
+/// Returns the value of the metric `pubsub_mirror_{name}` for the topic `t`.
+async fn metric(cluster: &Cluster, name: &str) -> anyhow::Result<u64> {
+    let metrics = request(cluster, "GET /metrics", Value::Null).await?.text();
+    let series = format!("pubsub_mirror_{name}{{topic=\"t\"}} ");
+    let value = metrics.lines().find_map(|line| line.strip_prefix(&series));
+    Ok(value.with_context(|| format!("no {series}"))?.parse()?)
 }
 
 /// Returns the time from which retention counts the age of a topic's first batch.
@@ -227,24 +237,51 @@ async fn a_mirror_follows_the_log_start_and_counts_what_expired_uncopied() {
     worker.kill().await.unwrap();
     publish(&source, "t", 10..20).await;
     purge(13).await;
+
+    // Report as a worker that is an hour behind would. The killed one's last report may arrive later.
+    let described = get(&target, "/admin/topics/t").await.unwrap();
+    let behind = ModeChange {
+        topic: TopicName::try_from("t").unwrap(),
+        action: Action::Report {
+            generation: described["mirror"]["generation"].as_u64().unwrap(),
+            report: Report {
+                lag_records: Some(10),
+                snapshot_age_ms: Some(3_600_000),
+                ..Report::default()
+            },
+        },
+    };
+    eventually("the metrics show the lag", WAIT_MAX, async || {
+        call(
+            &target,
+            "POST /admin/mirrors",
+            json!({"changes": [&behind]}),
+        )
+        .await;
+        let lag = metric(&target, "lag_records").await?;
+        let age = metric(&target, "snapshot_age_seconds").await?;
+        ensure!(lag == 10 && (3_600..7_200).contains(&age), "{lag}, {age} s");
+        Ok(())
+    })
+    .await;
+
     let _worker = start_worker(&source, &target, "t");
     await_start(13).await;
     assert_eq!(await_copy(&source, &target, "t", 0).await.len(), 7);
+
+    eventually("the metrics show no lag", WAIT_MAX, async || {
+        let lag = metric(&target, "lag_records").await?;
+        let age = metric(&target, "snapshot_age_seconds").await?;
+        ensure!(lag == 0 && age < 60, "{lag}, {age} s");
+        Ok(())
+    })
+    .await;
 
     let expired = "/mirrors/t/expired_records";
     await_field(&target, "/healthz/cluster", expired, json!(3)).await;
     let health = get(&target, "/healthz/cluster").await.unwrap();
     assert!(health["warnings"].to_string().contains("3 record(s)"));
-
-    let metrics = request(&target, "GET /metrics", Value::Null).await;
-    let metrics = metrics.unwrap().text();
-    for series in [
-        "pubsub_mirror_expired_records_total{topic=\"t\"} 3",
-        "pubsub_mirror_lag_records{topic=\"t\"}",
-        "pubsub_mirror_snapshot_age_seconds{topic=\"t\"}",
-    ] {
-        assert!(metrics.contains(series), "{series}");
-    }
+    assert_eq!(metric(&target, "expired_records_total").await.unwrap(), 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -346,4 +383,16 @@ async fn a_mirror_whose_records_differ_stops_and_is_not_promoted() {
     assert_eq!(refused.status.code(), Some(4), "{refused:?}");
     assert_eq!(records(&target, "t", 0).await.unwrap().len(), 3);
     publish(&source, "t", 5..6).await;
+
+    // Unclean elections replace records in that way, so a topic that allows them is not copied.
+    let unclean = json!({"unclean_election": true});
+    call(&source, "PATCH /admin/topics/other", unclean).await;
+    let promote = ["promote", "--topic", "other"];
+    let refused = output(&mut command(&source, &target, &promote)).await;
+    let text = String::from_utf8_lossy(&refused.stderr);
+    assert_eq!(refused.status.code(), Some(4), "{text}");
+    assert!(text.contains("allows unclean elections"), "{text}");
+    assert!(text.contains("turn them off for the source"), "{text}");
+    let mirror = request(&target, "GET /admin/topics/other", Value::Null).await;
+    assert_eq!(mirror.unwrap().status, 404);
 }

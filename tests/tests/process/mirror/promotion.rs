@@ -3,7 +3,7 @@
 use super::{
     WAIT_MAX, assert_read_only, await_committed, await_copy, await_field, call, clusters, command,
     commit, create, done, get, one_broker, output, promote, publish, records, request, run_command,
-    start_worker,
+    start_worker, try_call,
 };
 use anyhow::ensure;
 use bytes::Bytes;
@@ -21,11 +21,13 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Child;
 
-const PARTITIONS: u32 = 3;
+pub(super) const PARTITIONS: u32 = 3;
 
-/// Publishes until the topic is frozen. Returns the partition, offset and value of each
-/// acknowledged record.
-async fn publish_until_frozen(cluster: &Cluster) -> Vec<(u32, Value, u32)> {
+/// The partition, offset and value of a record of the topic `events`.
+pub(super) type Acknowledged = (u32, Value, u32);
+
+/// Publishes until the topic is frozen, which must not be before the first acknowledgement.
+pub(super) async fn publish_until_frozen(cluster: &Cluster) -> Vec<Acknowledged> {
     let http = Http::new();
     let mut pace = tokio::time::interval(Duration::from_millis(10));
     let mut acknowledged = Vec::new();
@@ -44,17 +46,32 @@ async fn publish_until_frozen(cluster: &Cluster) -> Vec<(u32, Value, u32)> {
             Ok(_) | Err(_) => {}
         }
     }
+    assert!(!acknowledged.is_empty());
     acknowledged
 }
 
-async fn restart_leader(cluster: &Cluster) {
-    let leader = eventually("events has a leader", WAIT_MAX, async || {
+/// Asserts that both clusters have the same records, and each acknowledged one at its offset.
+pub(super) async fn assert_kept(source: &Cluster, target: &Cluster, acknowledged: &[Acknowledged]) {
+    for partition in 0..PARTITIONS {
+        let copied = await_copy(source, target, "events", partition).await;
+        for (_, offset, value) in acknowledged.iter().filter(|it| it.0 == partition) {
+            let is_it = |record: &Value| record["offset"] == *offset && record["value"] == *value;
+            assert!(copied.iter().any(is_it), "{value} at {partition}/{offset}");
+        }
+    }
+}
+
+pub(super) async fn leader_of(cluster: &Cluster) -> u32 {
+    eventually("events has a leader", WAIT_MAX, async || {
         let topic = get(cluster, "/admin/topics/events").await?;
         ensure!(topic["leader"].is_u64(), "{topic}");
         Ok(u32::try_from(topic["leader"].as_u64().unwrap())?)
     })
-    .await;
-    cluster.restart(leader);
+    .await
+}
+
+async fn restart_leader(cluster: &Cluster) {
+    cluster.restart(leader_of(cluster).await);
     cluster.wait_ready().await;
 }
 
@@ -64,7 +81,7 @@ async fn take(cluster: &Cluster, count: usize) -> Vec<Value> {
         json!({"topic": "jobs", "group_id": "workers", "max_records": 100, "timeout_ms": 500});
     let mut jobs = Vec::new();
     eventually("the jobs are delivered", WAIT_MAX, async || {
-        let taken = call(cluster, "POST /take", take.clone()).await;
+        let taken = try_call(cluster, "POST /take", take.clone()).await?;
         jobs.extend_from_slice(taken["records"].as_array().unwrap());
         ensure!(jobs.len() >= count, "{jobs:?}");
         Ok(())
@@ -79,7 +96,7 @@ fn attempts(jobs: &[Value]) -> Value {
     pairs.collect()
 }
 
-async fn acknowledge(cluster: &Cluster, jobs: &[Value]) {
+pub(super) async fn acknowledge(cluster: &Cluster, jobs: &[Value]) {
     let receipts: Vec<_> = jobs.iter().map(|job| &job["receipt"]).collect();
     let verdicts = json!({"topic": "jobs", "group_id": "workers", "done": receipts});
     call(cluster, "POST /ack", verdicts).await;
@@ -112,10 +129,11 @@ async fn await_values(cluster: &Cluster, topic: &str, expected: std::ops::Range<
     .await;
 }
 
-/// Leaves the group `readers` at offset 5, and of ten jobs number 0 in flight and 4 failed once.
-async fn consume_some(source: &Cluster) {
-    publish(source, "jobs", 0..10).await;
-    commit(source, "jobs", "readers", 5).await;
+/// Publishes ten jobs from the offset `first` on. Leaves number 0 of them in flight, number 4 failed
+/// once, and the group `readers` at number 5.
+pub(super) async fn consume_some(source: &Cluster, first: u32) {
+    publish(source, "jobs", u64::from(first)..u64::from(first + 10)).await;
+    commit(source, "jobs", "readers", i64::from(first + 5)).await;
 
     let settings = json!({"topic": "jobs", "ack_wait_ms": 600_000});
     call(source, "PATCH /groups/workers", settings).await;
@@ -126,13 +144,20 @@ async fn consume_some(source: &Cluster) {
     call(source, "POST /ack", retry).await;
 }
 
+/// Takes the jobs that [`consume_some`] has left unfinished, and asserts that there are no others.
+pub(super) async fn take_unfinished(target: &Cluster, first: u32) -> Vec<Value> {
+    let jobs = take(target, 2).await;
+    assert_eq!(attempts(&jobs), json!([[first, 1], [first + 4, 2]]));
+    jobs
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_planned_promotion_and_the_switch_back_lose_nothing_despite_kills() {
     let (old, new) = clusters(Settings::default).await;
     create(&old, json!({"name": "events", "partitions": PARTITIONS})).await;
     create(&old, json!({"name": "jobs"})).await;
     create(&old, json!({"name": "timed"})).await;
-    consume_some(&old).await;
+    consume_some(&old, 0).await;
     let in_an_hour = delay(&old, 1_000, 3_600_000).await;
 
     let switch = async {
@@ -153,19 +178,11 @@ async fn a_planned_promotion_and_the_switch_back_lose_nothing_despite_kills() {
     };
     let (acknowledged, _worker) = tokio::join!(publish_until_frozen(&old), switch);
 
-    assert!(!acknowledged.is_empty());
-    for partition in 0..PARTITIONS {
-        let copied = await_copy(&old, &new, "events", partition).await;
-        for (_, offset, value) in acknowledged.iter().filter(|it| it.0 == partition) {
-            let is_it = |record: &Value| record["offset"] == *offset && record["value"] == *value;
-            assert!(copied.iter().any(is_it), "{value} at {partition}/{offset}");
-        }
-    }
+    assert_kept(&old, &new, &acknowledged).await;
     await_pending(&new, 1).await;
     await_values(&new, "timed", 0..40).await;
     await_committed(&new, "readers", 5).await;
-    let jobs = take(&new, 2).await;
-    assert_eq!(attempts(&jobs), json!([[0, 1], [4, 2]]));
+    let jobs = take_unfinished(&new, 0).await;
 
     let late = json!({"topic": "jobs", "group_id": "readers", "offset": 6});
     assert_read_only(&old, "POST /commit", late).await;
@@ -173,57 +190,31 @@ async fn a_planned_promotion_and_the_switch_back_lose_nothing_despite_kills() {
 
     // The old cluster still has a job in flight and a delayed record that the new one finishes.
     acknowledge(&new, &jobs).await;
-    publish(&new, "jobs", 10..12).await;
+    consume_some(&new, 10).await;
     commit(&new, "jobs", "readers", 2).await;
     let cancel = format!("DELETE /topics/timed/delayed/{in_an_hour}");
     call(&new, &cancel, Value::Null).await;
 
-    let mut back = start_worker(&new, &old, "*");
-    await_committed(&old, "readers", 2).await;
-    back.kill().await.unwrap();
-    delay(&new, 40, 300).await;
-    promote(&new, &old).await;
-
-    await_pending(&old, 0).await;
-    await_values(&old, "timed", 0..41).await;
-    assert_eq!(attempts(&take(&old, 2).await), json!([[10, 1], [11, 1]]));
-    publish(&old, "jobs", 12..13).await;
-    await_values(&old, "jobs", 0..13).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_switch_back_under_load_loses_nothing_although_leaders_are_killed() {
-    let (old, new) = clusters(Settings::default).await;
-    create(&old, json!({"name": "events", "partitions": PARTITIONS})).await;
-    create(&old, json!({"name": "jobs"})).await;
-    publish(&old, "events", 0..3).await;
-    let mut first = start_worker(&old, &new, "*");
-    for path in ["/admin/topics/events", "/admin/topics/jobs"] {
-        await_field(&new, path, "/mirror/copy/has_snapshot", json!(true)).await;
-    }
-    first.kill().await.unwrap();
-    promote(&old, &new).await;
-    consume_some(&new).await;
-
     let switch_back = async {
         let mut worker = start_worker(&new, &old, "*");
-        await_committed(&old, "readers", 5).await;
+        await_committed(&old, "readers", 2).await;
         tokio::join!(restart_leader(&new), restart_leader(&old));
         worker.kill().await.unwrap();
+
+        await_pending(&new, 0).await;
+        await_committed(&new, "readers", 2).await;
+        delay(&new, 40, 300).await;
         promote(&new, &old).await;
     };
     let (acknowledged, ()) = tokio::join!(publish_until_frozen(&new), switch_back);
 
-    assert!(!acknowledged.is_empty());
-    for partition in 0..PARTITIONS {
-        let copied = await_copy(&new, &old, "events", partition).await;
-        for (_, offset, value) in acknowledged.iter().filter(|it| it.0 == partition) {
-            let is_it = |record: &Value| record["offset"] == *offset && record["value"] == *value;
-            assert!(copied.iter().any(is_it), "{value} at {partition}/{offset}");
-        }
-    }
-    await_committed(&old, "readers", 5).await;
-    assert_eq!(attempts(&take(&old, 2).await), json!([[0, 1], [4, 2]]));
+    assert_kept(&new, &old, &acknowledged).await;
+    await_pending(&old, 0).await;
+    await_values(&old, "timed", 0..41).await;
+    await_committed(&old, "readers", 2).await;
+    take_unfinished(&old, 10).await;
+    publish(&old, "jobs", 20..21).await;
+    await_values(&old, "jobs", 0..21).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
