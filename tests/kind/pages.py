@@ -106,7 +106,12 @@ settled; {PUBLISH}""",
         before=f"{IN_POD}; helm upgrade pubsub charts/pubsub --reuse-values --set broker.replicaCount=5; settled",
         after=f"settled; {READ}",
     ),
-    Step("kubectl delete statefulset pubsub-broker", after="helm upgrade pubsub charts/pubsub --reuse-values; settled"),
+    Step(
+        "kubectl delete statefulset pubsub-broker",
+        # A new StatefulSet reports its rollout as complete even while it replaces the pods that it has adopted.
+        after="""helm upgrade pubsub charts/pubsub --reuse-values
+kubectl wait --for=jsonpath='{.status.updatedReplicas}'=3 statefulset/pubsub-broker --timeout=8m; settled""",
+    ),
     Step(
         f"{KUBERNETES}#A broker stays in `Terminating`",
         # Broker 3 waits because broker 1 cannot be scheduled.
