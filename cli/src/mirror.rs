@@ -51,8 +51,8 @@ const STATUS_EXAMPLES: &str = "\
 Example:
   pubsub mirror status --brokers http://standby:8081
 
-The command does not contact the source. If a topic is missing or is not a mirror, the output of
-`pubsub mirror run` says why.";
+The command does not contact the source.
+If a topic is missing or is not a mirror, the output of `pubsub mirror run` says why.";
 
 const UNFREEZE_EXAMPLES: &str = "\
 Example:
