@@ -183,11 +183,16 @@ impl Rollout<'_> {
             done.count(),
             self.replicas
         );
-        if pending.is_empty() {
-            Finding::new(Phase::Ready, "Ready", message)
-        } else {
-            Finding::new(Phase::Progressing, "Updating", message)
+        let Some(first) = pending.first() else {
+            return Finding::new(Phase::Ready, "Ready", message);
+        };
+        if self.outdated().next().is_some() {
+            return Finding::new(Phase::Progressing, "Updating", message);
         }
+
+        // The last pod of a rollout looks like one whose node is lost.
+        let message = format!("{message}; {} is not ready", self.pod_name(*first));
+        Finding::new(Phase::Progressing, "BrokerNotReady", message)
     }
 
     pub(super) fn pod_name(&self, id: u32) -> String {

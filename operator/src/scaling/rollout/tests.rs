@@ -284,6 +284,15 @@ fn without_health_pods_with_a_failing_sidecar_are_replaced_one_at_a_time() {
 }
 
 #[test]
+fn an_unready_pod_is_named_if_there_is_nothing_to_update() {
+    let world = World::new("a", [ready("a"), starting("a"), ready("a")]);
+    let finding = world.decide().finding;
+
+    assert_eq!(finding.reason, "BrokerNotReady");
+    assert!(finding.message.ends_with("-1 is not ready"), "{finding:?}");
+}
+
+#[test]
 fn only_replicas_that_can_catch_up_hold_a_rollout() {
     let mut world = World::new("b", [ready("a"), ready("a"), ready("a")]);
     let mut health = world.health();
