@@ -59,9 +59,9 @@ def start_and_lead(deployment: Deployment, broker: int, path: str) -> None:
     version = deployment.call("GET", "/openapi.json", broker=broker)["info"]["version"]
     assert run(path, "--version").endswith(version)
     assert deployment.retry("GET", "/admin/topics", broker=broker, headers={"Authorization": ""}).status_code == 401
-    # Leaderships would return to it only after 30 s.
-    for topic in ("http", "kafka", "delayed", "jobs", "large", "transactions"):
-        deployment.call("POST", f"/admin/topics/{topic}/elect", admin=True)
+    # Otherwise leaderships would return to it after 30 s, outside the period in which repeats are expected.
+    for topic in deployment.call("GET", "/admin/topics", params={"internal": True}, admin=True)["topics"]:
+        deployment.call("POST", f"/admin/topics/{topic['name']}/elect", admin=True)
     report(f"broker {broker} runs the {'released' if path == RELEASED else 'current'} program")
 
 
