@@ -137,12 +137,7 @@ impl Cluster {
     }
 
     /// Confirms that this program's changes to the topics have taken effect on every broker.
-    pub(super) async fn settle(&self, topics: &[TopicName]) -> Result<u64, Failure> {
-        Ok(self.settle_with_redrives(topics).await?.stamp)
-    }
-
-    /// Like [`Self::settle`], but also returns the redrive steps that stay open.
-    async fn settle_with_redrives(&self, topics: &[TopicName]) -> Result<Settled, Failure> {
+    pub(super) async fn settle(&self, topics: &[TopicName]) -> Result<Settled, Failure> {
         let mut all = Settled::default();
         for some in topics.chunks(ITEMS_MAX) {
             let body = Settle {
@@ -162,16 +157,16 @@ impl Cluster {
     pub(super) async fn freeze(&self, topics: &[TopicName]) -> Result<Settled, Failure> {
         self.change_all(&for_each(topics, &Action::StopConsumers))
             .await?;
-        let mut settled = self.settle_with_redrives(topics).await?;
+        let mut settled = self.settle(topics).await?;
         for _ in 1..REDRIVE_ATTEMPTS {
             if settled.unfinished_redrives.is_empty() {
                 break;
             }
-            settled = self.settle_with_redrives(topics).await?;
+            settled = self.settle(topics).await?;
         }
 
         self.change_all(&for_each(topics, &Action::Freeze)).await?;
-        settled.stamp = self.settle(topics).await?;
+        settled.stamp = self.settle(topics).await?.stamp;
         Ok(settled)
     }
 

@@ -61,7 +61,7 @@ pub(super) struct Takeover<'a> {
 struct State {
     groups: GroupState,
     /// Whether the reserved topics' state could no longer change when it was read.
-    settled: Result<u64, Failure>,
+    settled: Result<(), Failure>,
 }
 
 impl<'a> Takeover<'a> {
@@ -91,12 +91,12 @@ impl<'a> Takeover<'a> {
             return Ok(Some(format!("{count} delayed record(s)")));
         }
 
-        state.settled.as_ref().map(|_| None).map_err(explain)
+        state.settled.as_ref().map(|()| None).map_err(explain)
     }
 }
 
 async fn read(target: &Cluster, reserved: &[TopicName]) -> Result<State, Failure> {
-    let settled = target.settle(reserved).await;
+    let settled = target.settle(reserved).await.map(drop);
     let groups = target.groups().await?;
     Ok(State { groups, settled })
 }
