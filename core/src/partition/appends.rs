@@ -368,6 +368,11 @@ impl Replicas {
 
         // The receipts of idempotency keys are stored in the same commit as their records.
         let write = self.writes.stage(partition, log);
+        debug_assert_eq!(
+            batch.leader_epoch(),
+            leader_epoch,
+            "R2: a leader appends only batches of its own epoch"
+        );
         log.append(write_id, write, &batch);
         for receipts in issue(&batch, group.iter().map(|append| &append.batch)) {
             let stored = self.receipts.enter(self.now, partition, receipts);
@@ -413,6 +418,10 @@ impl Replicas {
             immediate.extend(leading.wait(append.acks, waiting));
             base_offset = end;
         }
+        debug_assert_eq!(
+            base_offset, log.end,
+            "the publishes of a batch cover exactly its offsets"
+        );
         self.acknowledge_now(partition, immediate);
     }
 
@@ -453,6 +462,10 @@ fn merged(group: &[Append], base_offset: Offset, epoch: LeaderEpoch, now_ms: i64
         return single.batch.placed(base_offset, epoch, now_ms);
     }
 
+    debug_assert!(
+        group.iter().all(Append::is_mergeable),
+        "P1: only plain batches without a producer are merged"
+    );
     let mut builder = BatchBuilder::new();
     for append in group {
         builder.append(&append.batch);

@@ -30,6 +30,10 @@ impl Replicas {
             return;
         }
 
+        debug_assert!(
+            replica.leading().is_none(),
+            "T1: a leader never discards its log"
+        );
         replica.log = Log::default();
         self.receipts.truncate(partition, 0);
         replica.log.leader_epoch = leader_epoch;

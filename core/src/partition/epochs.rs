@@ -20,6 +20,13 @@ impl Epochs {
 
     /// Records an appended batch, and returns whether it starts an epoch.
     pub(super) fn enter(&mut self, epoch: LeaderEpoch, base_offset: Offset) -> bool {
+        debug_assert!(
+            self.starts
+                .last()
+                .is_none_or(|(_, start)| *start <= base_offset),
+            "no epoch starts beyond the log end"
+        );
+
         let is_new = self
             .starts
             .last()

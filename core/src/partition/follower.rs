@@ -125,6 +125,8 @@ impl Replicas {
     /// Applies one partition's part (an item) of a replication request from the current leader.
     /// Appends the batches that this log does not have yet.
     fn follow(&mut self, item: &ReplicateItem, in_isr: bool) -> ReplicateOutcome {
+        debug_assert!(is_contiguous(item), "only contiguous batches are copied");
+
         let rules = self.rules;
         if let Some(replica) = self.replicas.get_mut(&item.partition)
             && replica.completeness == Completeness::Unknown
@@ -247,8 +249,16 @@ impl Replicas {
         let Some(replica) = self.replicas.get_mut(&partition) else {
             return;
         };
+        debug_assert!(
+            replica.leading().is_none(),
+            "R4: a leader does not copy records from another broker"
+        );
         let log = &mut replica.log;
         let write = self.writes.stage(partition, log);
+        debug_assert!(
+            cut == Cut::Nothing || write.batches.is_empty(),
+            "within a write, truncation precedes all appends"
+        );
 
         match cut {
             Cut::Nothing => {}
@@ -292,6 +302,15 @@ impl Replicas {
         // Acknowledge only up to the end of the leader's batches, not up to the end of this log.
         // Beyond those batches, this log may hold uncommitted records from an older leader.
         let verified_end = item.batches.last().map_or(item.from, Batch::end_offset);
+        debug_assert!(
+            verified_end <= log.end,
+            "R1: a follower acknowledges only offsets that its log has reached"
+        );
+        debug_assert!(
+            item.leader_epoch == log.leader_epoch
+                || self.rules.without(Weakening::IgnoreLeaderEpoch),
+            "a follower acknowledges only to the leader of its epoch"
+        );
         let match_end = if self.rules.without(Weakening::AckOwnLogEnd) {
             log.end
         } else {

@@ -24,6 +24,22 @@ impl Replicas {
 
         let high_watermark = leading.high_watermark(log, me, self.rules);
         let has_advanced = high_watermark > log.high_watermark;
+        debug_assert!(
+            high_watermark >= log.high_watermark,
+            "R3: a leader's high watermark never decreases"
+        );
+        debug_assert!(
+            !has_advanced || high_watermark <= log.synced_end,
+            "R1: the leader has synced the records that it commits"
+        );
+        debug_assert!(
+            !has_advanced
+                || leading
+                    .matches()
+                    .all(|(id, matched)| !leading.isr.contains(&id)
+                        || matched >= Some(high_watermark)),
+            "R1: every in-sync follower has the records that are committed"
+        );
         log.high_watermark = high_watermark;
 
         let has_in_sync_followers = leading.isr.len() > 1;
@@ -208,6 +224,13 @@ impl Replicas {
             return;
         };
 
+        debug_assert!(
+            request
+                .isr
+                .iter()
+                .all(|(id, _)| leading.isr.contains(id) || request.adding.contains_key(id)),
+            "R1: commits wait for every replica that a request adds to the ISR"
+        );
         self.out.rest.push(Action::AlterIsr(AlterIsr {
             partition,
             leader: self.config.me,

@@ -378,6 +378,10 @@ impl Leading {
         let mut acknowledged = Vec::new();
         for (queue, durable_end) in queues {
             while let Some(mut waiting) = queue.pop_front_if(|waiting| waiting.end <= durable_end) {
+                debug_assert!(
+                    queue.front().is_none_or(|next| next.end >= waiting.end),
+                    "publishes are acknowledged in log order"
+                );
                 waiting.appended.isr = self.isr.clone();
                 acknowledged.push(waiting);
             }
@@ -531,6 +535,15 @@ impl Leading {
             }
         }
 
+        debug_assert!(
+            wanted.contains(&me) || !self.isr.contains(&me),
+            "a leader never removes itself from the ISR"
+        );
+        debug_assert!(
+            wanted.len() >= self.isr.len()
+                || u32::try_from(wanted.len()).unwrap_or(u32::MAX) >= floor,
+            "R1: a leader never shrinks the ISR below its minimum size"
+        );
         (wanted != self.isr).then_some(wanted)
     }
 

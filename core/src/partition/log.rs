@@ -108,6 +108,11 @@ impl Log {
 
     /// Removes the records at and above offset `to`, as part of the disk write `id`.
     pub(super) fn truncate(&mut self, id: WriteId, to: Offset) {
+        debug_assert!(
+            to >= self.high_watermark,
+            "R5: no log is truncated below its high watermark"
+        );
+
         self.forget_above(to);
         self.end = to;
         self.epochs.truncate(to);
@@ -152,6 +157,15 @@ impl Log {
 
     /// Records that the write `id` changes this log.
     pub(super) fn touch(&mut self, id: WriteId) {
+        debug_assert!(
+            self.waits_for().is_none_or(|newest| newest <= id),
+            "a log's writes are staged in order"
+        );
+        debug_assert!(
+            self.synced_end <= self.end,
+            "R1: removed records do not count as synced"
+        );
+
         let bounds = Unsynced {
             write: id,
             start: self.start,
@@ -180,6 +194,10 @@ impl Log {
         while let Some(synced) = self.unsynced.pop_front_if(|oldest| oldest.write <= id) {
             self.synced_start = synced.start;
             self.synced_end = synced.end;
+            debug_assert!(
+                self.synced_end <= self.end,
+                "R1: a completed write syncs only records that the log still has"
+            );
         }
     }
 

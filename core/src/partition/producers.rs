@@ -113,6 +113,10 @@ impl Producers {
         held.push_back(batch);
         self.by_last
             .insert(batch.base_offset, (id, (write, batch.timestamp_ms)));
+        debug_assert!(
+            self.by_last.len() <= self.held.len(),
+            "the eviction order lists a producer at most once"
+        );
     }
 
     /// Tracks an appended batch, and forgets old batches that exceed the limits. Returns each
@@ -195,6 +199,11 @@ impl Producers {
     /// caller must delete the stored metadata of that producer's batches below this offset.
     pub(super) fn forget_idlest(&mut self, high_watermark: Offset) -> Option<(Uuid, Offset)> {
         let idlest = self.find_idlest(high_watermark)?;
+        debug_assert_eq!(
+            self.last(idlest.id).map(|last| last.base_offset),
+            Some(idlest.last_offset),
+            "P1: a producer is evicted only by the offset of its newest batch"
+        );
         self.by_last.remove(&idlest.last_offset);
         self.held.remove(&idlest.id);
         self.incomplete = true;
@@ -217,6 +226,10 @@ impl Producers {
         }
 
         held.drain(..excess);
+        debug_assert!(
+            held.len() >= PRODUCER_BATCHES_MAX,
+            "P1: a producer's newest batches stay known"
+        );
         Some((id, held.front()?.base_offset))
     }
 
@@ -324,6 +337,10 @@ impl Producers {
             // stored batch, it holds different records and is not a retry.
             let is_repeat = !producer.is_kafka() || count == batch.count;
             if is_repeat && end <= batch_end {
+                debug_assert!(
+                    skipped + u64::from(count) <= u64::from(batch.count),
+                    "P1: a duplicate lies within its original batch"
+                );
                 return Some(Original {
                     base_offset: batch.base_offset + skipped,
                     timestamp_ms: batch.timestamp_ms,

@@ -342,6 +342,14 @@ impl Replicas {
             return;
         };
 
+        debug_assert!(
+            epoch >= replica.log.leader_epoch,
+            "R4: a replica's leader epoch never decreases"
+        );
+        debug_assert!(
+            replica.leading().is_none(),
+            "R4: a leader steps down before it adopts an epoch"
+        );
         let write = self.writes.stage(partition, &mut replica.log);
         if self.rules.without(Weakening::TruncateToHighWatermark) {
             let high_watermark = replica.log.high_watermark;

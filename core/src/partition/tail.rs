@@ -19,6 +19,13 @@ pub(super) struct Tail {
 
 impl Tail {
     pub(super) fn push(&mut self, batch: Batch) {
+        debug_assert!(
+            self.batches
+                .back()
+                .is_none_or(|last| last.end_offset() == batch.base_offset()),
+            "the batches of a tail are contiguous"
+        );
+
         self.bytes += batch.bytes().len();
         self.batches.push_back(batch);
     }
@@ -63,6 +70,11 @@ impl Tail {
     fn pop(&mut self) {
         if let Some(oldest) = self.batches.pop_front() {
             self.bytes -= oldest.bytes().len();
+            debug_assert_eq!(
+                self.batches.is_empty(),
+                self.bytes == 0,
+                "a tail's size counts exactly its batches"
+            );
         }
     }
 

@@ -248,6 +248,10 @@ impl Transactions {
         let Some(state) = &mut self.0 else { return };
         state.unstable.retain(|batch| batch.base_offset < to);
         state.index_again();
+        debug_assert!(
+            state.known.open.values().all(|open| open.first_offset < to),
+            "X5: truncated records keep no transaction open"
+        );
     }
 
     /// Advances the last stable offset as far as possible. `committed` is the range from the log
@@ -277,6 +281,10 @@ impl Transactions {
             };
             state.settle(first, *outcome);
         }
+        debug_assert!(
+            state.markers.len() <= state.unstable.len(),
+            "X5: only the markers of unstable batches are indexed"
+        );
     }
 
     /// Removes and returns the base offsets of the batches that the store may drop from its list of
@@ -337,6 +345,16 @@ impl State {
     /// below the high watermark. `outcome` is that marker's type, commit or abort. Unless the batch
     /// holds committed records, it is added to the offsets that readers skip.
     fn settle(&mut self, batch: TransactionBatch, outcome: Part) {
+        debug_assert_eq!(
+            self.unstable.front(),
+            Some(&batch),
+            "X5: batches become stable in log order"
+        );
+        debug_assert!(
+            outcome != Part::Records,
+            "X1: only a marker decides a transaction"
+        );
+
         let start = batch.base_offset;
         let end = batch.end_offset;
         self.unstable.pop_front();

@@ -103,6 +103,12 @@ impl Writes {
         request: RequestId,
         reply: ReplicateReply,
     ) {
+        debug_assert!(!awaited.is_empty(), "a held response waits for a write");
+        debug_assert!(
+            awaited.iter().all(|(_, write)| *write <= self.id()),
+            "a response waits only for staged or issued writes"
+        );
+
         self.responses.push(Held {
             awaited,
             request,
@@ -116,6 +122,11 @@ impl Writes {
     }
 
     fn issue(&mut self, writes: Vec<ReplicaWrite>) -> Action {
+        debug_assert!(
+            writes.is_sorted_by(|one, next| one.partition < next.partition),
+            "a write lists each partition once, in order"
+        );
+
         let id = self.id();
         self.issued += 1;
 
@@ -171,6 +182,13 @@ impl Replicas {
             };
 
             let log = &mut replica.log;
+            debug_assert!(
+                write
+                    .batches
+                    .last()
+                    .is_none_or(|last| last.end_offset() == log.end),
+                "a write's last batch ends at the log end"
+            );
             write.resolved = log.producers.transactions.take_resolved();
             write.leader_epoch = log.leader_epoch;
             write.log_start = log.start;
