@@ -347,6 +347,19 @@ impl Queue {
 
     /// Reserves a job for a worker under a new delivery number.
     fn hand_out(&mut self, offset: Offset, terms: &mut Terms<'_>) -> Handed {
+        debug_assert!(
+            self.free.contains_key(&offset) != self.open.contains_key(&offset),
+            "a deliverable job is either free or open"
+        );
+        debug_assert!(
+            !self.free.contains_key(&offset) || !self.is_finished(offset),
+            "W1: a finished record is not delivered as a new job"
+        );
+        debug_assert!(
+            self.open.contains_key(&offset) || !self.is_full(),
+            "a full queue opens no more jobs"
+        );
+
         let delivery = self.deliveries.max(*terms.deliveries) + 1;
         self.deliveries = delivery;
         *terms.deliveries = delivery;
@@ -361,6 +374,11 @@ impl Queue {
             ..Open::new(delivery, 0, State::Waiting { until: terms.now })
         });
 
+        debug_assert!(
+            matches!(open.state, State::Waiting { .. }),
+            "a job is not delivered while it is in flight or being dead-lettered"
+        );
+        debug_assert!(!open.is_cancelled, "a cancelled job is not delivered again");
         let is_redelivery = !std::mem::take(&mut open.untried);
         if is_redelivery && open.alone {
             self.counted.silent += 1;
@@ -396,6 +414,7 @@ impl Queue {
             self.in_flight + usize::from(state.is_out()) - usize::from(open.state.is_out());
         open.state = state;
         self.changed.insert(offset);
+        self.assert_invariants();
     }
 
     /// Finishes an open job, and unblocks the next record with the same key.
@@ -412,6 +431,29 @@ impl Queue {
         self.finish(offset, offset + 1);
         self.skip_copies(offset);
         self.release(open.key);
+
+        debug_assert!(self.is_finished(offset), "W1: a closed job is finished");
+        self.assert_invariants();
+    }
+
+    /// Checks in constant time that the counters and indexes agree with the jobs.
+    fn assert_invariants(&self) {
+        debug_assert!(
+            self.in_flight + self.again.len() + self.alone.len() <= self.open.len(),
+            "jobs that are in flight or due are open, and none is both"
+        );
+        debug_assert!(
+            self.times.len() + self.again.len() + self.alone.len() <= self.open.len(),
+            "only open jobs have a timer or are due, and none does both"
+        );
+        debug_assert!(
+            self.in_flight <= self.times.len(),
+            "every job in flight has a deadline"
+        );
+        debug_assert!(
+            self.held == 0 || !self.keys.is_empty(),
+            "W2: records are held back only behind a key"
+        );
     }
 
     fn is_finished(&self, offset: Offset) -> bool {
@@ -461,6 +503,13 @@ impl Queue {
         } else {
             self.done.insert(from, end);
         }
+        debug_assert!(
+            self.done
+                .keys()
+                .next()
+                .is_none_or(|first| *first > self.floor),
+            "the floor is the first unfinished offset"
+        );
         true
     }
 }

@@ -349,6 +349,11 @@ impl Queue {
     /// their delivery times are unknown. That timeout is at least as long as the one that their
     /// workers received.
     pub(in crate::group) fn begin(&mut self, now: Mono, ack_wait_ms: u64) {
+        debug_assert!(
+            self.times.is_empty(),
+            "a queue has no timers until its replay ends"
+        );
+
         for (offset, open) in &mut self.open {
             open.granted_ms = open.granted_ms.max(ack_wait_ms);
             open.state = match std::mem::replace(&mut open.state, State::Out { until: 0 }) {

@@ -124,6 +124,12 @@ impl Queue {
             } else {
                 self.close(*offset);
             }
+            debug_assert!(
+                self.open
+                    .get(offset)
+                    .is_none_or(|open| open.is_cancelled && open.state.is_out()),
+                "a cancelled job stays open only while it is in flight"
+            );
         }
     }
 }

@@ -46,6 +46,11 @@ impl Queue {
     /// Adds a record that a scan of the log found. A record without a key is ready for delivery
     /// immediately. A record with a key waits for the earlier records with that key.
     pub(super) fn offer(&mut self, offset: Offset, keyed: Option<Keyed>) {
+        debug_assert!(
+            !self.is_finished(offset),
+            "W1: a finished record is not offered"
+        );
+
         let Some(Keyed { key, published_ms }) = keyed else {
             self.free.insert(offset, None);
             return;
@@ -71,6 +76,14 @@ impl Queue {
     /// has no key.
     pub(super) fn take_free(&mut self, offset: Offset) -> Option<u64> {
         let key = self.free.remove(&offset).flatten()?.key;
+        debug_assert_eq!(
+            self.keys
+                .get(&key)
+                .and_then(|records| records.free)
+                .map(|(at, _)| at),
+            Some(offset),
+            "W2: only the next record of a key is delivered"
+        );
         self.keys.get_mut(&key)?.free = None;
         self.occupy(key);
         Some(key)
@@ -82,6 +95,7 @@ impl Queue {
         let Some((key, records)) = key.and_then(|key| Some((key, self.keys.get_mut(&key)?))) else {
             return;
         };
+        debug_assert!(records.open > 0, "W2: a key counts each of its open jobs");
         records.open = records.open.saturating_sub(1);
         self.promote(key);
     }

@@ -249,6 +249,14 @@ impl Queue {
         self.release_copies(0..start);
         open.into_iter().for_each(|offset| self.close(offset));
         self.drop_free_before(start);
+        debug_assert!(
+            self.floor >= start,
+            "records below the log start are finished"
+        );
+        debug_assert!(
+            self.open.range(..start).next().is_none() && self.free.range(..start).next().is_none(),
+            "no job remains below the log start"
+        );
         if let Some(history) = &mut self.history {
             history.forget_before(start);
         }

@@ -141,6 +141,10 @@ impl Queue {
         let Some(open) = self.open.get_mut(&offset) else {
             return;
         };
+        debug_assert!(
+            open.may_be_running(),
+            "only a job that may be running is renewed"
+        );
         open.granted_ms = open.granted_ms.max(settings.ack_wait_ms);
         let until = now + open.granted_ms;
         self.set(offset, State::Out { until });
@@ -148,6 +152,7 @@ impl Queue {
 
     fn refund_attempt(&mut self, offset: Offset) {
         if let Some(open) = self.open.get_mut(&offset) {
+            debug_assert!(open.state.is_out(), "only an attempt in flight is refunded");
             open.attempt = open.attempt.saturating_sub(1);
             open.untried = true;
         }
@@ -181,6 +186,13 @@ impl Queue {
     }
 
     fn give_up(&mut self, offset: Offset, reason: &str, by_worker: bool) {
+        debug_assert!(
+            self.open
+                .get(&offset)
+                .is_some_and(|open| !matches!(open.state, State::Dying { .. })),
+            "dead-lettering starts only for a job that is in flight or waiting"
+        );
+
         self.note_error(offset, reason);
 
         // The job needs no deadline while its write to the dead-letter topic is in flight. If the
@@ -202,6 +214,11 @@ impl Queue {
         {
             self.times.remove(&(until, offset));
             has_expired = true;
+            debug_assert_eq!(
+                self.open.get(&offset).map(|open| open.state.until()),
+                Some(until),
+                "a timer is the current deadline of an open job"
+            );
 
             let Some(open) = self.open.get(&offset) else {
                 continue;

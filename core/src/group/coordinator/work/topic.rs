@@ -193,6 +193,10 @@ impl Topic {
             Some(capacity) => {
                 let wanted = (jobs_max.min(capacity), only);
                 let taken = self.take_in_turn(now, wanted, conditions, deliveries);
+                debug_assert!(
+                    taken.len() <= capacity,
+                    "a take stays within the rate and in-flight limits"
+                );
                 self.pacer.count(taken.len(), self.settings.rate);
 
                 // All partitions share the limits, so they must be served equally often. Start the
@@ -245,6 +249,10 @@ impl Topic {
 
             let jobs = queue.take(jobs_max - taken.len(), &mut terms);
             taken.extend(jobs.into_iter().map(with_receipt));
+            debug_assert!(
+                taken.len() <= jobs_max,
+                "a worker gets no more jobs than it requested"
+            );
             if taken.len() >= jobs_max {
                 break;
             }
@@ -358,6 +366,10 @@ impl Topic {
                 continue;
             };
 
+            debug_assert!(
+                !queue.is_peeking,
+                "a scan has one request in flight per partition"
+            );
             queue.is_peeking = true;
             peeks.push(Peek {
                 place: TopicPartition {
