@@ -186,6 +186,10 @@ impl Compaction {
         } else {
             batch.thinned(keeps)?
         };
+        debug_assert!(
+            deletions <= u64::from(left),
+            "only retained records count as pending tombstones"
+        );
         self.deletions += deletions;
         self.records += u64::from(left);
         let before = self.gap.take();
@@ -198,6 +202,18 @@ impl Compaction {
             Thinned::Nothing if remembered => Fate::Becomes(batch.emptied()),
             Thinned::Whole | Thinned::Nothing => {
                 let gap = batch.gap_after(before.as_ref());
+                debug_assert_eq!(left, 0, "a gap replaces no retained record");
+                debug_assert!(!remembered, "P1: a tracked batch keeps its producer");
+                debug_assert_eq!(
+                    gap.end_offset(),
+                    batch.end_offset(),
+                    "R3: a gap ends where the replaced batch did"
+                );
+                debug_assert_eq!(
+                    gap.leader_epoch(),
+                    batch.leader_epoch(),
+                    "R2: a gap keeps the leader epoch of its offsets"
+                );
                 self.gap = Some(gap.clone());
                 match gap.base_offset() < batch.base_offset() {
                     true => Fate::Joins(gap),

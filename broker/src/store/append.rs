@@ -87,6 +87,10 @@ impl Appender {
     /// topics would keep evicting each other, and every append would create a new file.
     fn make_space(&mut self, needed: &BTreeMap<TopicId, bool>, bytes_max: u64) -> bool {
         let owners = self.open.keys().flatten().count();
+        debug_assert!(
+            owners <= OWNERS_MAX,
+            "the number of open segments is bounded"
+        );
         if owners < OWNERS_MAX {
             return true;
         }
@@ -228,6 +232,8 @@ struct Step<'a> {
 
 /// Cuts runs into steps of about `step_bytes`.
 fn steps<'a>(runs: &[Run<'a>], step_bytes: u64) -> Vec<Step<'a>> {
+    debug_assert!(step_bytes > 0, "every step has space for a row");
+
     let mut steps = Vec::new();
     let mut step = Step::default();
 
@@ -252,6 +258,15 @@ fn steps<'a>(runs: &[Run<'a>], step_bytes: u64) -> Vec<Step<'a>> {
     }
 
     steps.push(step);
+    debug_assert_eq!(
+        steps
+            .iter()
+            .flat_map(|step| &step.pieces)
+            .map(|piece| piece.rows.len())
+            .sum::<usize>(),
+        runs.iter().map(|run| run.rows.len()).sum::<usize>(),
+        "every row is in exactly one step"
+    );
     steps
 }
 
@@ -271,6 +286,10 @@ pub(super) fn covering<'a>(extents: &[Extent], rows: impl Iterator<Item = &'a Ro
             end = row.header.end();
             bytes += row.bytes;
         }
+        debug_assert!(
+            start == end || start >= extent.start,
+            "an extent is narrowed only to rows that it holds"
+        );
         kept.extend((start < end).then(|| extent.narrowed(start..end, bytes)));
     }
 
@@ -391,6 +410,11 @@ impl OpenSegment {
             self.usage.bytes += row.bytes;
         }
 
+        debug_assert_eq!(
+            extents.iter().map(|extent| extent.bytes).sum::<u64>(),
+            run.rows.iter().map(|row| row.bytes).sum::<u64>(),
+            "the extents account for every appended byte"
+        );
         let seals = run.rows.iter().map(|row| row.seal.unwrap_or(PLAINTEXT));
         self.usage.seals.extend(seals.collect::<BTreeSet<_>>());
         Ok(extents)
@@ -398,6 +422,17 @@ impl OpenSegment {
 }
 
 fn extend(extent: &mut Extent, next: &Extent) {
+    debug_assert_eq!(
+        (extent.part, extent.segment, extent.end),
+        (next.part, next.segment, next.start),
+        "an extent holds consecutive batches of one log in one segment"
+    );
+    debug_assert_eq!(
+        extent.row_of(extent.end),
+        next.first_row,
+        "an extent's row ids follow from its offsets"
+    );
+
     extent.end = next.end;
     extent.bytes += next.bytes;
     extent.min_ts = extent.min_ts.min(next.min_ts);

@@ -116,6 +116,10 @@ impl Committer {
         // commit. The counter is therefore odd while the file and the in-memory logs may disagree.
         // Readers check the counter to detect a truncation that overlapped their read.
         let truncations = &shared.truncations;
+        debug_assert!(
+            truncations.load(Ordering::SeqCst).is_multiple_of(2),
+            "the truncation counter is even between commits"
+        );
         truncations.fetch_add(truncates.into(), Ordering::SeqCst);
         let committed = sql.commit();
         if committed.is_ok() {
@@ -123,6 +127,10 @@ impl Committer {
                 self.record_sync_time(started.elapsed());
             }
             self.replace_head(head);
+            debug_assert!(
+                next_part >= self.next_part,
+                "the ids of logs are never reused"
+            );
             self.next_part = next_part;
             self.apply_changes(changes);
         }
@@ -164,6 +172,11 @@ impl Committer {
 
     /// Replaces the in-memory state of the head with the state that was just committed.
     fn replace_head(&mut self, head: Head) {
+        debug_assert!(
+            head.next_id >= self.head.next_id,
+            "the ids of head rows are never reused"
+        );
+
         // If this commit emptied the head's inactive table after a flush, the obsolete rows in that
         // table are already deleted. Remove them from the list of rows to delete.
         if self.head.has_frozen() && !head.has_frozen() {
@@ -224,6 +237,16 @@ impl Committer {
                 self.unsaved.insert(partition);
             }
             log.part = part;
+            debug_assert!(
+                !log.rows.is_empty() || log.head_bytes == 0,
+                "a log's head size counts only its head rows"
+            );
+            debug_assert!(
+                log.rows
+                    .back()
+                    .is_none_or(|last| last.row.header.end() <= part.log_end),
+                "no head row lies beyond the log end"
+            );
         }
     }
 

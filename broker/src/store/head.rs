@@ -221,6 +221,10 @@ impl Head {
             "INSERT INTO head_1 VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
         ];
 
+        debug_assert!(
+            new.id < self.next_id,
+            "a row is admitted before it is inserted"
+        );
         self.digests[new.table()] ^= new.hash;
         let digest = if is_last {
             Some(digest::tracked(sql)? ^ self.digest())
@@ -276,6 +280,11 @@ impl Head {
 
     /// Directs new batches to the other table, which must be empty.
     pub(super) fn freeze(&mut self, sql: &Connection) -> rusqlite::Result<()> {
+        debug_assert!(
+            !self.has_frozen(),
+            "a table is empty when it becomes active"
+        );
+
         self.active = 1 - self.active;
         sql.execute("UPDATE volume SET head = ?1", [self.active == 1])?;
         Ok(())

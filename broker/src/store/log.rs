@@ -307,6 +307,10 @@ fn truncate(
             },
         );
     }
+    debug_assert!(
+        kept.iter().all(|extent| extent.end == end),
+        "a truncated extent ends at the new log end"
+    );
     draft.swap(sql, &old, &kept)?;
     draft.part.log_end = end;
     draft.part.saved_end = end;

@@ -144,6 +144,12 @@ pub(super) fn expired_in_head(
     (log.part.bytes == 0).then(|| {
         let mut scan = Scan::new(log, kept);
         log.rows.iter().all(|stored| scan.batch(&stored.row));
+        debug_assert!(
+            scan.found
+                .to
+                .is_none_or(|to| scan.log_start < to && to <= scan.log_end),
+            "T1: retention advances the log start only within the log"
+        );
         scan.found
     })
 }

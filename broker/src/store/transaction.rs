@@ -64,6 +64,10 @@ impl Draft<'_> {
     /// transaction.
     pub(super) fn skip_rows(&mut self, count: usize) {
         self.skip += count;
+        debug_assert!(
+            self.skip <= self.old.len(),
+            "only committed rows are flushed"
+        );
     }
 
     /// Updates the replica's row in the table `part`, and its stored producer state.
@@ -86,6 +90,13 @@ impl Draft<'_> {
         old: &[Extent],
         new: &[Extent],
     ) -> rusqlite::Result<()> {
+        debug_assert!(
+            old.iter()
+                .chain(new)
+                .all(|extent| extent.part == self.part.id),
+            "a log changes only its own extents"
+        );
+
         for extent in old {
             catalog::remove(sql, extent)?;
             self.part.bytes = self.part.bytes.saturating_sub(extent.bytes);
@@ -167,6 +178,17 @@ impl<'a> Transaction<'a> {
     }
 
     pub(super) fn put(&mut self, partition: TopicPartition, draft: Option<Draft<'a>>) {
+        debug_assert!(
+            !self.drafts.contains_key(&partition),
+            "a draft is taken before it is put back"
+        );
+        debug_assert!(
+            draft
+                .as_ref()
+                .is_none_or(|draft| draft.partition == partition),
+            "a draft is put back under its own partition"
+        );
+
         self.drafts.insert(partition, draft);
     }
 
@@ -252,6 +274,12 @@ impl<'a> Transaction<'a> {
         moved: &[MovedRows],
         appended: &Appended,
     ) -> Result<(), StoreError> {
+        debug_assert_eq!(
+            moved.len(),
+            appended.extents.len(),
+            "every moved log has a list of extents"
+        );
+
         for (log, extents) in moved.iter().zip(&appended.extents) {
             self.edit(log.partition, log.part, |transaction, draft| {
                 // Since the rows were copied, the rewriter may have moved the oldest ones out of
@@ -299,6 +327,10 @@ impl<'a> Transaction<'a> {
             .filter(|(_, row)| row.id >= self.first_new_id)
             .collect();
         new_rows.sort_unstable_by_key(|(_, row)| row.id);
+        debug_assert!(
+            new_rows.windows(2).all(|pair| pair[0].1.id < pair[1].1.id),
+            "new head rows have distinct ids"
+        );
 
         // The file's digest (whole-file checksum) is stored in the last new head row. If the
         // transaction wrote something but added no head rows, store the digest separately.

@@ -281,6 +281,10 @@ async fn compact(
         let fresh = clean.end.max(view.log_start)..end;
         let (newest, learned) = learn(store, (partition, view), fresh.clone(), keys_max).await?;
         let range = view.log_start..learned.min(limit);
+        debug_assert!(
+            range.end <= view.last_stable(),
+            "X1: compaction stays below the last stable offset"
+        );
         let Some(compacted) = round(
             store,
             (partition, view),
@@ -475,14 +479,22 @@ fn decide(
             remembered.contains(&base_offset),
             view.is_aborted(&old),
         )? {
-            Fate::Stays => {}
-            Fate::Becomes(new) => drop(changes.insert(
-                base_offset,
-                Change {
-                    old,
-                    new: Some(new),
-                },
-            )),
+            Fate::Stays => {
+                debug_assert!(!view.is_aborted(&old), "X1: aborted records do not stay");
+            }
+            Fate::Becomes(new) => {
+                debug_assert_eq!(
+                    (new.base_offset(), new.end_offset(), new.leader_epoch()),
+                    (base_offset, old.end_offset(), old.leader_epoch()),
+                    "R2: a compacted batch keeps its offsets and leader epoch"
+                );
+                debug_assert!(
+                    new.is_gap() || !view.is_aborted(&old),
+                    "X1: aborted records never become ordinary records"
+                );
+                let new = Some(new);
+                changes.insert(base_offset, Change { old, new });
+            }
             Fate::Joins(grown) => {
                 // The removed batch is merged into the preceding gap (a placeholder batch for
                 // removed records). If `changes` has no entry for that gap, the gap is already on
@@ -491,6 +503,11 @@ fn decide(
                     old: before.expect("what is joined lies before"),
                     new: None,
                 };
+                debug_assert_eq!(
+                    gap.old.base_offset()..gap.old.end_offset(),
+                    grown.base_offset()..base_offset,
+                    "a batch joins only the gap directly before it"
+                );
                 let first = changes.entry(grown.base_offset()).or_insert(gap);
                 first.new = Some(grown);
                 changes.insert(base_offset, Change { old, new: None });

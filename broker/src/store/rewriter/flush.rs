@@ -65,6 +65,10 @@ impl Rewriter {
             .any(|row| self.shared.sealer.is_stale(row.seal));
         self.turns.with(|committer| {
             committer.transact(|transaction| {
+                debug_assert!(
+                    transaction.head.active != table,
+                    "the flushed table stays frozen until it is cleared"
+                );
                 for (run, extents) in runs.iter().zip(&appended.extents) {
                     transaction.edit(run.partition, run.part, |transaction, draft| {
                         let kept = take_flushed(draft, table, extents);
@@ -143,5 +147,9 @@ fn take_flushed(draft: &mut Draft<'_>, table: usize, extents: &[Extent]) -> Vec<
     let count = frozen().count();
 
     draft.skip_rows(count);
+    debug_assert!(
+        draft.rows().all(|stored| stored.table() != table),
+        "R1: a flush leaves no live row in the table that it clears"
+    );
     kept
 }

@@ -156,6 +156,10 @@ fn replace_in_head(
     if changes.is_empty() {
         return Ok(());
     }
+    debug_assert!(
+        !transaction.head.has_frozen(),
+        "head rows are not replaced during a flush"
+    );
     let mut replaced = Vec::new();
     let rows = changed(
         draft.take_rows(),

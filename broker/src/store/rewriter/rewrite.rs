@@ -48,6 +48,11 @@ impl Rewrite {
         sql: &Connection,
         draft: &mut Draft<'_>,
     ) -> Result<bool, StoreError> {
+        debug_assert_eq!(
+            self.part, draft.part.id,
+            "a rewrite is installed in the log that it was read from"
+        );
+
         if let (Some(first), Some(last)) = (self.old.first(), self.old.last())
             && catalog::extents(sql, self.part, first.start..last.end, self.old.len())? != self.old
         {
@@ -88,6 +93,11 @@ impl Rewriter {
             .append(&self.shared, &self.sql, &runs.collect::<Vec<_>>())?;
         self.rewritten.release_memory();
         for (rewrite, extents) in rewrites.iter_mut().zip(appended.extents) {
+            debug_assert_eq!(
+                extents.last().map(|last| last.end),
+                rewrite.rows.last().map(|last| last.header.end()),
+                "the new extents end with the last rewritten batch"
+            );
             rewrite.new.extend(extents);
         }
         Ok(appended.usage)
