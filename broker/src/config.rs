@@ -1,6 +1,9 @@
 //! The flags and environment variables of `pubsub-broker`, validated once and converted to typed
 //! settings.
 
+#[cfg(feature = "weakened")]
+mod weakened;
+
 use crate::auth::{AccessConfig, AccessMode, oidc::Issuers};
 use crate::peer::endpoints::Endpoint;
 use crate::store::{StorageKey, StoreConfig};
@@ -13,6 +16,7 @@ use pubsub_core::control::rebalance::BalanceMode;
 use pubsub_core::group::transactions::Durations;
 use pubsub_core::ids::BrokerId;
 use pubsub_core::limits::STREAMS_DEFAULT;
+use pubsub_core::rules::Rules;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -312,6 +316,8 @@ pub struct Config {
     pub max_streams: usize,
     /// Authentication and authorization settings.
     pub access: AccessConfig,
+    /// The protocol rules in effect. Only a build for tests can disable any.
+    pub rules: Rules,
 }
 
 impl Args {
@@ -471,6 +477,10 @@ impl Args {
             access,
             cors_origins: cors_origins.collect(),
             max_streams: self.max_streams,
+            #[cfg(feature = "weakened")]
+            rules: weakened::from_environment()?,
+            #[cfg(not(feature = "weakened"))]
+            rules: Rules::default(),
         })
     }
 }

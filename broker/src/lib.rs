@@ -129,6 +129,7 @@ struct Shared {
     me: BrokerId,
     run_id: RunId,
     timeout_scale: u32,
+    rules: Rules,
     started: Instant,
     endpoints: Endpoints,
     secret: Option<Arc<PeerSecret>>,
@@ -155,6 +156,7 @@ impl Shared {
             me: config.broker_id,
             run_id: RunId(uuid::Uuid::new_v4()),
             timeout_scale: config.timeout_scale,
+            rules: config.rules,
             started: Instant::now(),
             endpoints: Endpoints::new(config.peers.clone()),
             peers: PeerClient::new(secret.clone(), tls.clone(), &names),
@@ -186,7 +188,7 @@ impl Shared {
             preempt: config.preempt,
             timeout_scale: self.timeout_scale,
             seed: rand::random(),
-            rules: Rules::default(),
+            rules: self.rules,
         };
         let mut machine = Control::new(0, hard.clone(), machine);
         machine.run_on(config.node.clone());
@@ -277,13 +279,7 @@ impl Shared {
     ) -> (HealthTask, HealthHandle) {
         health::task(HealthParts {
             me: self.me,
-            machine: Monitor::new(
-                0,
-                self.me,
-                self.run_id,
-                self.timeout_scale,
-                Rules::default(),
-            ),
+            machine: Monitor::new(0, self.me, self.run_id, self.timeout_scale, self.rules),
             control: control.clone(),
             replicas: replicas.clone(),
             store: store.clone(),
@@ -306,7 +302,7 @@ impl Shared {
             me: self.me,
             run_id: self.run_id,
             timeout_scale: self.timeout_scale,
-            rules: Rules::default(),
+            rules: self.rules,
         };
         replicas::task(ReplicasParts {
             machine: Replicas::new(0, config, stored),
@@ -396,6 +392,7 @@ async fn bind_and_open(
 
     tracing::error!(%error, "the volume is corrupt; checking whether other brokers hold all its records");
     let rejoin = Rejoin {
+        rules: shared.rules,
         peers: shared.peers.clone(),
         endpoints: shared.endpoints.clone(),
         configured: config.peers.keys().copied().collect(),
@@ -464,6 +461,7 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
         config.group_expiry_ms,
         config.transactions,
     );
+    let groups_task = groups_task.with_rules(shared.rules);
     let ends = Ends::new(
         me,
         control.images.clone(),
@@ -476,6 +474,7 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
     let broker = Broker {
         inner: Arc::new(Inner {
             id: me,
+            rules: shared.rules,
             control: control.clone(),
             replicas: replicas.clone(),
             groups: groups.clone(),

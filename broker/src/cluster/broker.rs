@@ -22,6 +22,7 @@ use pubsub_core::ids::{BrokerId, GroupId, LeaderEpoch, Offset, TopicName, TopicP
 use pubsub_core::partition::{Acks, AppendError, Appended, ReplicaView, Role, StoredReplica};
 use pubsub_core::peer::link::{AppendRequest, Kind};
 use pubsub_core::record::Batch;
+use pubsub_core::rules::Rules;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
@@ -78,6 +79,7 @@ pub(crate) struct Lag {
 
 pub(crate) struct Inner {
     pub(crate) id: BrokerId,
+    pub(crate) rules: Rules,
     pub(crate) control: ControlHandle,
     pub(crate) replicas: ReplicasHandle,
     pub(crate) groups: GroupsHandle,

@@ -8,7 +8,6 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use http::StatusCode;
 use pubsub_core::contact::{Contact, Detached, Local, Membership, Source, TICK_MS};
-use pubsub_core::rules::Rules;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::MissedTickBehavior;
@@ -44,7 +43,7 @@ pub(crate) async fn run(
     timeout_scale: u32,
     cancel: CancellationToken,
 ) -> anyhow::Result<()> {
-    let mut contact = Contact::new(broker.id(), Rules::default());
+    let mut contact = Contact::new(broker.id(), broker.inner.rules);
     let mut ticks = tokio::time::interval(Duration::from_millis(TICK_MS) * timeout_scale.max(1));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 

@@ -29,6 +29,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The client and addresses with which a broker that has a corrupt volume contacts the other
 /// brokers.
 pub(crate) struct Rejoin {
+    pub(crate) rules: Rules,
     pub(crate) peers: PeerClient,
     pub(crate) endpoints: Endpoints,
     pub(crate) configured: BTreeSet<BrokerId>,
@@ -68,7 +69,7 @@ impl Rejoin {
                 .filter(|id| **id != from)
                 .map(|&to| self.coverage(CoverageRequest { from, to, cluster }));
             let responses = join_all(requests).await.into_iter().flatten().collect();
-            match may_replace_volume(&responses, Rules::default()) {
+            match may_replace_volume(&responses, self.rules) {
                 Ok(()) => break,
                 Err(reason) if Instant::now() >= deadline => return Err(reason.into()),
                 Err(StillNeeded::OnlyReplica { .. }) => {

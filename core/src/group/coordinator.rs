@@ -218,7 +218,7 @@ impl Groups {
         Self::default()
     }
 
-    /// Creates a state machine for tests, in which `rules` may disable some protocol rules. It
+    /// Creates a state machine that follows `rules`, some of which a test may have disabled. It
     /// compacts its log when the log's size exceeds twice the size of the live state, plus
     /// `spare_bytes`.
     pub fn with(spare_bytes: usize, rules: Rules) -> Self {

@@ -7,8 +7,10 @@ use crate::store::Store;
 use pubsub_core::group::coordinator::Groups;
 use pubsub_core::group::records::barrier;
 use pubsub_core::ids::{LeaderEpoch, Offset, TopicPartition};
+use pubsub_core::limits::GROUP_LOG_SPARE_BYTES;
 use pubsub_core::partition::{Acks, ReplicaView, Role};
 use pubsub_core::record::{Batch, ValueKind};
+use pubsub_core::rules::Rules;
 use std::time::Duration;
 
 /// Rebuilds the state of the groups in a partition by replaying its log. Returns `None` if the
@@ -21,6 +23,7 @@ use std::time::Duration;
 pub(super) async fn load(
     replicas: ReplicasHandle,
     store: Store,
+    rules: Rules,
     partition: TopicPartition,
     leader_epoch: LeaderEpoch,
 ) -> Option<Groups> {
@@ -47,7 +50,7 @@ pub(super) async fn load(
             .ok()?
             .base_offset;
     }
-    let mut groups = Groups::new();
+    let mut groups = Groups::with(GROUP_LOG_SPARE_BYTES, rules);
     while at < end {
         let batches = store.read(partition, at, end, 1 << 20).await.ok()?;
         at = replay(&mut groups, &batches, at, end)?;

@@ -26,6 +26,7 @@ use pubsub_core::limits::INBOX_MAX;
 use pubsub_core::partition::Acks;
 use pubsub_core::quota::{Exceeded, GroupCensus, GroupCounts};
 use pubsub_core::record::Batch;
+use pubsub_core::rules::Rules;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
@@ -103,6 +104,7 @@ pub(crate) struct GroupsTask {
     census: GroupCensus,
     /// The tenants whose quota on groups was recently logged as reached.
     warned: Cooldown,
+    rules: Rules,
 }
 
 /// Creates the groups task and its handle. Also returns the receivers through which background
@@ -149,6 +151,7 @@ pub(crate) fn task(
         expiry_ms,
         transactions,
         census: GroupCensus::default(),
+        rules: Rules::default(),
         warned: Cooldown::for_log(),
     };
     (
@@ -162,6 +165,12 @@ pub(crate) fn task(
 }
 
 impl GroupsTask {
+    /// Sets the protocol rules that the coordinators follow.
+    pub(crate) fn with_rules(mut self, rules: Rules) -> Self {
+        self.rules = rules;
+        self
+    }
+
     /// Runs the task until `cancel` is cancelled.
     ///
     /// # Errors
@@ -236,7 +245,13 @@ impl GroupsTask {
                 continue;
             }
             let at = TopicPartition { topic, partition };
-            let load = load(self.replicas.clone(), self.store.clone(), at, leader_epoch);
+            let load = load(
+                self.replicas.clone(),
+                self.store.clone(),
+                self.rules,
+                at,
+                leader_epoch,
+            );
             let load = self.spawn(async move {
                 let groups = load.await.map(Box::new);
                 if groups.is_none() {
