@@ -235,8 +235,11 @@ impl ControlTask {
     /// Returns the reason why the process must exit.
     pub(crate) async fn run(mut self, cancel: CancellationToken) -> anyhow::Result<()> {
         let mut arrived = Vec::new();
+        // A deadline can stay in the past: an expired session waits for the proposal in flight.
+        let mut earliest_tick = 0;
         loop {
-            let due = self.parts.started + Duration::from_millis(self.parts.machine.deadline());
+            let deadline = self.parts.machine.deadline().max(earliest_tick);
+            let due = self.parts.started + Duration::from_millis(deadline);
             // Handle the inbox before the timer. If the process was suspended for a while, messages
             // such as heartbeats have queued up, and they must be handled before any timeout fires.
             tokio::select! {
@@ -249,6 +252,7 @@ impl ControlTask {
                 self.take(item).await?;
             }
             if Instant::now() >= due {
+                earliest_tick = self.now() + 1;
                 self.step(Input::Tick).await?;
             }
             self.publish();

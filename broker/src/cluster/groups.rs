@@ -228,7 +228,9 @@ impl GroupsHandle {
                     // mark prevents the retry from undoing that newer commit.
                     request.sent_again();
                     let pause = tokio::time::sleep(Duration::from_millis(50));
-                    tokio::select! { _ = images.changed() => {} () = pause => {} }
+                    // Once the control task has ended, `changed` fails at once, and must not end
+                    // the pause.
+                    tokio::select! { Ok(()) = images.changed() => {} () = pause => {} }
                 }
                 settled => return settled,
             }
