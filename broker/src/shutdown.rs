@@ -24,6 +24,9 @@ use tokio_util::task::TaskTracker;
 const PUBLISHES: Duration = Duration::from_secs(2);
 /// Longest wait for leaderships to be handed over.
 const HAND_OVER: Duration = Duration::from_secs(3);
+/// How long the other brokers get to learn of the handover. Until then they forward publishes here,
+/// and those in flight when the links close would have an unknown outcome.
+const ANNOUNCEMENT: Duration = Duration::from_millis(300);
 /// Longest wait for appends that other brokers forwarded over links.
 const APPENDS: Duration = Duration::from_secs(2);
 /// More than the number of tasks, so that the cause of a failure fits behind its consequences.
@@ -213,6 +216,9 @@ impl Tasks {
             && server.await.is_err()
         {
             tracing::warn!("the client listener panicked");
+        }
+        if broker.image().is_some_and(|image| image.brokers.len() > 1) {
+            tokio::time::sleep(ANNOUNCEMENT).await;
         }
         self.appends.close();
         if tokio::time::timeout(APPENDS, self.appends.wait())
