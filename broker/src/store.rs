@@ -269,6 +269,11 @@ impl Store {
             .await
     }
 
+    /// Returns the size in bytes at which a segment is full.
+    pub(crate) fn segment_bytes(&self) -> usize {
+        usize::try_from(self.shared.tuning.segment_bytes).unwrap_or(usize::MAX)
+    }
+
     /// Like [`Store::read`], but can uncompress the batches. `limits` holds an approximate size
     /// limit in bytes, and the `Form` in which to return the batches. The limit applies after
     /// conversion to that form.

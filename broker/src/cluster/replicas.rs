@@ -687,6 +687,8 @@ impl ReplicasTask {
     fn load(&self, to: BrokerId, partition: TopicPartition, from: Offset, bytes_max: usize) {
         let store = self.parts.store.clone();
         let replicas = self.to_self.clone();
+        // With the tiny segments of tests, even a short log is copied in several steps.
+        let bytes_max = bytes_max.min(store.segment_bytes() / 4);
 
         tokio::spawn(async move {
             let read = store.read(partition, from, Offset::MAX, bytes_max).await;
