@@ -182,8 +182,6 @@ impl World {
         {
             return;
         }
-        // Generators with adjacent seeds produce the same sequence shifted by one step, so give the
-        // faults widely spaced seeds.
         let dice = Rng::new(self.setup.seed ^ (number + 1).wrapping_mul(0xD1B5_4A32_D192_ED03));
         let others = std::mem::replace(&mut self.rng, dice);
         happen(self);
