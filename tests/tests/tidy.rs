@@ -236,8 +236,12 @@ fn crates_depend_on_each_other_in_one_direction() {
 
 #[test]
 fn every_crate_takes_the_lints_of_the_workspace() {
-    let without =
-        |path: &String| path.contains('/') && !read(path).contains("[lints]\nworkspace = true");
+    // The simulation's library replaces C functions, so it cannot forbid unsafe code.
+    let without = |path: &String| {
+        path.contains('/')
+            && path != "tests/preload/Cargo.toml"
+            && !read(path).contains("[lints]\nworkspace = true")
+    };
     assert_none(
         files("Cargo.toml").into_iter().filter(without).collect(),
         "add [lints] workspace = true",
