@@ -2,7 +2,7 @@
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help operator clients kafka kafka-differential kafka-record kafka-applications kafka-chaos kafka-clients kafka-suite acceptance redrive-test growth-test upgrade-test client-compatibility console example example-notifications examples-test fuzz run setup test test-all check-macos lint fmt docs unit sim model model-test process chart helm damage chaos fault-matrix mirror-faults soak-busy-cpu soak-slow-syncs bench bench-peers bench-fanout bench-soak bench-mirror bench-dedup readers idle-partitions catch-up noisy-tenant slow-readers transactional-ids storage-scale key-lookup image dist install-test kind-up kind-test kind-sequence kind-down clean
+.PHONY: help operator clients kafka kafka-differential kafka-record kafka-applications kafka-chaos kafka-clients kafka-suite acceptance redrive-test growth-test upgrade-test client-compatibility console example example-notifications examples-test fuzz run setup test test-all check-macos lint fmt docs unit sim simulate simulate-coverage model process chart helm damage chaos fault-matrix mirror-faults soak-busy-cpu soak-slow-syncs bench bench-peers bench-fanout bench-soak bench-mirror bench-dedup readers idle-partitions catch-up noisy-tenant slow-readers transactional-ids storage-scale key-lookup image dist install-test kind-up kind-test kind-sequence kind-down clean
 
 # Shared by all checkouts of a machine, so that a fresh clone builds fast.
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/pubsub/target
@@ -32,9 +32,6 @@ TIMES ?= 50
 LONG_READERS ?= 2
 REPORT ?= target/reports
 
-# All test programs but a few start processes.
-TEST_PROGRAMS = $(basename $(notdir $(wildcard tests/tests/*.rs) $(patsubst %/main.rs,%,$(wildcard tests/tests/*/main.rs))))
-PROCESS_TESTS = $(filter-out tidy sim chart operator kind,$(TEST_PROGRAMS))
 # All packages each time: with others, or other features, most crates would be compiled once more.
 KUBERNETES_TESTS = --workspace --features pubsub-tests/kubernetes
 
@@ -56,11 +53,13 @@ unit: ## Run unit, property and tidy tests
 	cargo test --workspace --lib --bins
 	cargo test --workspace --test tidy
 
-process: ## Run the tests that start real processes (NAME=part of a test's name)
-	cargo build --workspace --bins --tests
-	cargo test --workspace $(addprefix --test ,$(PROCESS_TESTS)) $(NAME)
+process: ## Run the tests that start brokers, most of them simulated (NAME=part of a test's name, SEED=n, PUBSUB_TEST_REAL=1)
+	@scripts/test.sh process $(NAME)
 
-sim: ## Run the simulator (SEEDS=n, or SEED=n SCENARIO=name)
+simulate: setup ## Search whole brokers for bugs on virtual time (SEED=n, SEEDS=count FIRST=n, MINUTES=m, or PLAN=file)
+	@scripts/simulate.sh
+
+sim: ## Run the simulator of the core (SEEDS=n, or SEED=n SCENARIO=name)
 	cargo test --workspace --test sim -- $(if $(SCENARIO),one_seed) --nocapture
 
 fmt: ## Format the code
@@ -80,9 +79,8 @@ kind-test: setup ## Test chart, operator and image on Kubernetes, in a cluster o
 model: ## Check the models of election and replication, and that each weakened rule is refuted
 	cargo run --release --quiet -p pubsub-model $(if $(TRACE),-- --trace $(TRACE))
 
-model-test: ## Compare a real cluster with a model over random operations, with fresh seeds (DURATION, or one SEED)
-	cargo build --workspace --bins --test combined
-	DURATION=$(DURATION) SEED=$(SEED) cargo test --workspace --test combined fresh_seeds -- --ignored --nocapture
+simulate-coverage: setup ## Like simulate, and report which lines of the broker were reached
+	@scripts/simulate.sh coverage
 
 operator: helm ## Test the operator and the chart against a real Kubernetes API
 	cargo build --workspace --bins --tests

@@ -5,6 +5,7 @@
 #   test.sh extra    the lints, and the tests that need other programs
 #   test.sh all      both
 #   test.sh lint     only the lints
+#   test.sh process  only the tests that start brokers; further arguments select some by name
 #
 # A stage that exits with 77 lacks a program and is reported as skipped. If CI is set, that is a failure.
 set -uo pipefail
@@ -12,6 +13,7 @@ set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 work=$(mktemp -d)
 mode=${1:-rust}
+built=${CARGO_TARGET_DIR:-$PWD/target}/debug
 background=
 # Other packages, or other features, would compile most crates once more.
 everything=(--workspace --features pubsub-tests/kubernetes)
@@ -90,6 +92,7 @@ lint_stages() {
 
 # These have no deadlines, so they can run with the lowest priority.
 computing_stages() {
+    stage simulated process_tests 19 simulated "${s3_tests[@]/#/--skip=}"
     stage test-programs nice -n 19 cargo build --workspace --bins --tests --quiet
     stage simulator nice -n 19 cargo test --workspace --test sim
     stage tidy nice -n 19 cargo test --workspace --test tidy
@@ -102,7 +105,7 @@ rust_tests() {
     for file in */tests/*.rs */tests/*/main.rs tests/*/tests/*.rs; do
         name=$(basename "${file%/main.rs}" .rs)
         case $name in
-        process | sim | tidy | docs | chart | operator | kind) ;;
+        process | combined | sim | tidy | docs | chart | operator | kind) ;;
         *) [ ! -f "$file" ] || programs+=(--test "$name") ;;
         esac
     done
@@ -117,37 +120,48 @@ manual_examples() {
     cargo test --workspace --test docs
 }
 
+# process_tests NICENESS simulated|real FILTER...
 # Without Cargo, which would wait for the background stages to release the build directory.
 process_tests() {
-    (cd tests && "$process_program" "$@")
+    local program outcome=0
+    while read -r program; do
+        nice -n "$1" "$built/pubsub-simulate" tests --only "$2" --seed "${SEED:-1}" "$program" -- "${@:3}" </dev/null || outcome=1
+    done <<<"$process_programs"
+    return "$outcome"
 }
 
 build() {
     # Tests start the real programs, and must not find those of an older build.
-    stage programs cargo build --workspace --bins --test process --quiet
+    stage programs cargo build --workspace --lib --bins --test process --test combined --quiet
     if grep -qsx programs "$work/failed"; then
         exit 1
     fi
 
-    process_program=$(cargo test --workspace --test process --no-run --quiet --message-format json |
-        sed -n 's/.*"executable":"\([^"]*\/process-[^"/]*\)".*/\1/p')
-    export PUBSUB_PROGRAM=${CARGO_TARGET_DIR:-$PWD/target}/debug/pubsub
+    process_programs=$(cargo test --workspace --test process --test combined --no-run --quiet --message-format json |
+        sed -En 's/.*"executable":"([^"]*\/(process|combined)-[^"/]*)".*/\1/p')
+    export PUBSUB_PROGRAM=$built/pubsub
 }
 
-# The process tests wait for brokers about half of the time, so the other tests are compiled beside them.
+# Tests of real processes wait about half of the time, so everything without a deadline runs beside them.
 rust_stages() {
     in_background computing_stages
-    stage process process_tests "${s3_tests[@]/#/--skip=}"
+    stage real-processes process_tests 0 real "${s3_tests[@]/#/--skip=}"
     join_background
 
+    stage simulation "$built/pubsub-simulate" sample
     stage tests rust_tests
     stage manual-examples manual_examples
+}
+
+process_stages() {
+    stage simulated process_tests 0 simulated "$@"
+    stage real-processes process_tests 0 real "$@"
 }
 
 # These tests mostly wait for brokers, so the lints run beside them.
 extra_stages() {
     in_background lint_stages 19
-    stage object-storage process_tests "${s3_tests[@]}"
+    stage object-storage process_tests 0 real "${s3_tests[@]}"
     stage clients scripts/clients.sh
     stage kafka scripts/kafka-compatibility.sh differential
     stage console scripts/console.sh
@@ -156,20 +170,21 @@ extra_stages() {
 }
 
 case $mode in
-rust | lint) ;;
+rust | lint | process) ;;
 extra | all) check_prerequisites ;;
 *)
-    printf 'usage: %s [extra|all|lint]\n' "$0" >&2
+    printf 'usage: %s [extra|all|lint|process]\n' "$0" >&2
     exit 2
     ;;
 esac
 
-stage format cargo fmt --all --check
+[ "$mode" = process ] || stage format cargo fmt --all --check
 case $mode in
 rust) build && rust_stages ;;
 extra) build && extra_stages ;;
 all) build && rust_stages && extra_stages ;;
 lint) lint_stages 0 ;;
+process) build && process_stages "${@:2}" ;;
 esac
 
 printf '\n%s s in all\n' "$SECONDS"

@@ -1,4 +1,4 @@
-//! A test cluster of real processes on the loopback interface, with methods that inject faults.
+//! A test cluster on the loopback interface or in the simulation, with methods that inject faults.
 
 pub mod await_condition;
 pub mod life;
@@ -13,6 +13,7 @@ pub mod volume;
 use crate::brokers::Brokers;
 use crate::http::Http;
 use crate::proxy::Proxies;
+use crate::simulation::{self, MACHINE_VARIABLE, MachineId};
 use anyhow::{Context, bail};
 use await_condition::eventually;
 use process::{Process, Watchdog, binary, log_tail};
@@ -56,6 +57,13 @@ pub struct BrokerLayout {
     pub data: PathBuf,
     /// The broker's log file.
     pub log: PathBuf,
+}
+
+impl BrokerLayout {
+    /// Returns the machine that the broker runs on in the simulation.
+    pub fn machine(&self) -> MachineId {
+        self.http.port()
+    }
 }
 
 #[derive(Debug)]
@@ -140,10 +148,7 @@ impl Cluster {
             data,
             log,
         };
-        let mounted = self
-            .settings
-            .volume_mib
-            .map(|mib| Volume::mount(&place.data, mib));
+        let mounted = self.settings.volume_mib.map(|mib| Volume::of(&place, mib));
         let volume = mounted
             .transpose()
             .expect("a volume can be mounted, as was tried before");
@@ -290,7 +295,11 @@ impl Cluster {
                 &std::env::var("PUBSUB_TEST_LOG").unwrap_or_else(|_| "info".to_owned()),
             ),
         ]);
-        variables.extend(self.sync_environment(place.id));
+        if simulation::is_active() {
+            variables.push((MACHINE_VARIABLE.to_owned(), place.machine().to_string()));
+        } else {
+            variables.extend(self.sync_environment(place.id));
+        }
         if self.settings.kafka {
             variables.push((
                 "PUBSUB_KAFKA_PORT".to_owned(),
@@ -401,6 +410,7 @@ impl Cluster {
     /// If the broker is running.
     pub fn wipe(&self, id: u32) {
         assert!(!self.is_running(id), "a running broker is not wiped");
+        self.sync_volume(id);
         std::fs::remove_dir_all(self.place(id).data).expect("the data directory can be removed");
     }
 

@@ -31,7 +31,10 @@ impl Answer {
     /// # Panics
     /// When it is not JSON.
     pub fn json(&self) -> Value {
-        serde_json::from_slice(&self.body)
+        // `from_slice` is generic, so it would be compiled here, without optimization.
+        str::from_utf8(&self.body)
+            .map_err(anyhow::Error::from)
+            .and_then(|text| Ok(text.parse()?))
             .unwrap_or_else(|error| panic!("{self} is not JSON: {error}"))
     }
 
@@ -198,7 +201,12 @@ impl Http {
         // Installing the crypto provider fails if another test in this process has already
         // installed it, which is harmless.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let client = reqwest::Client::builder()
+        let mut builder = reqwest::Client::builder();
+        if crate::simulation::is_active() {
+            // The system's certificates differ between machines, and are slow to read.
+            builder = builder.tls_certs_only([]);
+        }
+        let client = builder
             .timeout(REQUEST_TIMEOUT)
             .connect_timeout(Duration::from_secs(2))
             .no_proxy()

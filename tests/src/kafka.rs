@@ -6,6 +6,7 @@
 
 pub mod batch;
 pub mod client;
+pub mod request;
 pub mod share;
 pub mod transactions;
 
@@ -14,12 +15,25 @@ use batch::Fetched;
 use bytes::Bytes;
 use pubsub_core::kafka::Api;
 use pubsub_core::kafka::codec::{Malformed, Reader, Writer};
+use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// After this long, an idle connection finds out whether its broker has lost power.
+const KEEPALIVE: Duration = Duration::from_secs(5);
+
+static SENT: Mutex<BTreeSet<i16>> = Mutex::new(BTreeSet::new());
+
+/// Returns whether this process has sent a request of `api`.
+pub fn has_sent(api: Api) -> bool {
+    let sent = SENT.lock().unwrap_or_else(PoisonError::into_inner);
+    sent.contains(&(api as i16))
+}
 
 /// One connection to a Kafka port.
 #[derive(Debug)]
@@ -40,6 +54,8 @@ impl Connection {
             .await
             .with_context(|| format!("connect to {address}"))?;
         stream.set_nodelay(true)?;
+        set_socket_keepalive(&stream, true)?;
+        set_tcp_keepidle(&stream, KEEPALIVE)?;
         Ok(Self {
             stream,
             correlation: 0,
@@ -79,16 +95,21 @@ impl Connection {
         version: i16,
         body: impl FnOnce(&mut Writer) -> &mut Writer,
     ) -> anyhow::Result<()> {
+        let mut to = self.header(api, version);
+        body(&mut to);
+        Ok(self.stream.write_all(&to.finish()).await?)
+    }
+
+    /// Starts the next request. Its first four bytes are reserved for its length.
+    fn header(&mut self, api: Api, version: i16) -> Writer {
+        let mut sent = SENT.lock().unwrap_or_else(PoisonError::into_inner);
+        sent.insert(api as i16);
+
         self.correlation += 1;
         let mut to = Writer::bare();
-        body(
-            to.i32(0)
-                .i16(api as i16)
-                .i16(version)
-                .i32(self.correlation)
-                .string("test"),
-        );
-        Ok(self.stream.write_all(&to.finish()).await?)
+        to.i32(0).i16(api as i16).i16(version);
+        to.i32(self.correlation).string("test");
+        to
     }
 
     /// Returns the body of the next response.
@@ -126,17 +147,17 @@ impl Connection {
         let flexible = is_flexible(api, version);
         let mut to = Writer::answer(0, flexible, flexible);
         body(&mut to);
-        // Drop the first 8 bytes, the length and the correlation id, because `call` writes its own.
+        // Drop the first 8 bytes, the length and the correlation id, because the header has its own.
         // The remaining bytes are the header's tagged fields and the body.
         let encoded = to.finish().split_off(8);
-        let response = self.call(api, version, |to| {
-            encoded
-                .iter()
-                .fold(to, |to, byte| to.i8(byte.cast_signed()))
-        });
-        Ok(response
-            .await?
-            .split_off(usize::from(flexible && api != Api::ApiVersions)))
+        let mut frame = self.header(api, version).into_bytes().to_vec();
+        frame.extend_from_slice(&encoded);
+        let length = u32::try_from(frame.len() - 4)?;
+        frame[..4].copy_from_slice(&length.to_be_bytes());
+        self.stream.write_all(&frame).await?;
+
+        let mut response = self.receive().await?;
+        Ok(response.split_off(usize::from(flexible && api != Api::ApiVersions)))
     }
 
     /// Returns whether the broker closes the connection in time, without sending anything more.

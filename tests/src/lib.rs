@@ -13,5 +13,6 @@ pub mod proxy;
 pub mod quotas;
 pub mod s3;
 pub mod sim;
+pub mod simulation;
 pub mod sse;
 pub mod workload;

@@ -303,6 +303,16 @@ struct Caller {
 /// of CPU when many connections arrive together.
 fn identify(calls: &mpsc::Receiver<Caller>, processes: &Mutex<BTreeMap<u32, u32>>) {
     while let Ok(first) = calls.recv() {
+        if crate::simulation::is_active() {
+            let pid = crate::simulation::process_of_port(first.source.port());
+            let known = processes.lock().unwrap_or_else(PoisonError::into_inner);
+            // Nobody waits for the reply once the test is over.
+            let _ = first
+                .reply
+                .send(pid.and_then(|pid| known.get(&pid).copied()));
+            continue;
+        }
+
         let callers: Vec<Caller> = std::iter::once(first).chain(calls.try_iter()).collect();
         let table = std::fs::read_to_string("/proc/net/tcp").unwrap_or_default();
         let inodes = inodes(&table);

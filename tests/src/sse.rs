@@ -42,7 +42,20 @@ impl EventStream {
     /// # Errors
     /// When the request fails or the status is not 200.
     pub async fn open_with(http: &Http, url: &str, last_id: &str) -> anyhow::Result<Self> {
-        let mut content = Content::default().with("accept", "text/event-stream");
+        Self::open_with_headers(http, url, last_id, Content::default()).await
+    }
+
+    /// Like [`Self::open_with`], with further headers.
+    ///
+    /// # Errors
+    /// When the request fails or the status is not 200.
+    pub async fn open_with_headers(
+        http: &Http,
+        url: &str,
+        last_id: &str,
+        headers: Content,
+    ) -> anyhow::Result<Self> {
+        let mut content = headers.with("accept", "text/event-stream");
         if !last_id.is_empty() {
             content = content.with("Last-Event-ID", last_id);
         }

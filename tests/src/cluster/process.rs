@@ -11,12 +11,19 @@ use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex, Once, PoisonError};
 use std::time::{Duration, Instant};
 
+/// The variable that names a directory with another build of the programs, such as an optimized one.
+pub const PROGRAMS_VARIABLE: &str = "PUBSUB_TEST_PROGRAMS";
+
 /// Returns the path of a program of this workspace, and builds it first if it is missing.
 ///
 /// # Panics
 /// If the build fails.
 pub fn binary(name: &str) -> PathBuf {
     static BUILD: Once = Once::new();
+    if let Some(directory) = std::env::var_os(PROGRAMS_VARIABLE) {
+        return Path::new(&directory).join(name);
+    }
+
     let program = std::env::current_exe().expect("a running program has a path");
     let directory = program.parent().expect("a program lies in a directory");
     // Test binaries are in `target/<profile>/deps`, and programs in `target/<profile>`.
@@ -34,7 +41,7 @@ pub fn binary(name: &str) -> PathBuf {
     }
     assert!(
         path.exists(),
-        "{} is not there, and `cargo build --workspace --bins` did not make it",
+        "{} is not there, and `cargo build --workspace` did not make it",
         path.display()
     );
     path
@@ -46,13 +53,13 @@ fn build(target: &Path) {
         .parent()
         .expect("this crate lies in the workspace");
     let status = Command::new(cargo)
-        .args(["build", "--workspace", "--bins"])
+        .args(["build", "--workspace"])
         .env("CARGO_TARGET_DIR", target)
         .current_dir(workspace)
         .status();
     assert!(
         status.is_ok_and(|status| status.success()),
-        "`cargo build --workspace --bins` failed"
+        "`cargo build --workspace` failed"
     );
 }
 
@@ -82,6 +89,15 @@ impl Watchdog {
     pub fn start(dir: &Path) -> anyhow::Result<Arc<Self>> {
         let list = dir.join("pids");
         std::fs::write(&list, "").context("write the list of processes")?;
+        // Simulated processes end with the test, and its launcher removes their files.
+        if crate::simulation::is_active() {
+            return Ok(Arc::new(Self {
+                pids: Mutex::default(),
+                list,
+                shell: Mutex::default(),
+            }));
+        }
+
         let mut shell = Command::new("sh")
             .args(["-c", WATCH, "watchdog"])
             .args([&list, dir])

@@ -1,14 +1,15 @@
-//! Simulates slow and hung disks without root privileges. A preloaded library delays a broker's
-//! disk syncs.
+//! Slow and hung disks without root privileges. Outside the simulation, a small preloaded library
+//! delays a broker's disk syncs.
 
 use super::Cluster;
+use crate::simulation::{self, DiskCommand};
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
 const LIBRARY: &str = "syncs.so";
 /// The delay that simulates a hung disk. It is longer than any test runs.
-const HANG: Duration = Duration::from_secs(86_400);
+pub(super) const HANG: Duration = Duration::from_secs(86_400);
 
 impl Cluster {
     /// Delays every disk sync of a broker by `delay`. The delay stays in effect when the broker
@@ -21,6 +22,10 @@ impl Cluster {
             self.settings.sync_delay.is_some(),
             "the cluster was started without `sync_delay`"
         );
+        if simulation::is_active() {
+            return simulation::disk(self.place(id).machine(), DiskCommand::SyncDelay(delay));
+        }
+
         let link = self.sync_delay_link(id);
         let staged = link.with_extension("new");
 
@@ -48,7 +53,7 @@ impl Cluster {
         };
         self.slow_syncs(id, delay);
 
-        if !self.dir().join(LIBRARY).exists() {
+        if !simulation::is_active() && !self.dir().join(LIBRARY).exists() {
             std::fs::write(self.dir().join("syncs.c"), include_str!("syncs.c"))
                 .expect("the source is written");
             let mut cc = Command::new("cc");

@@ -388,7 +388,11 @@ impl Topic {
         self.equal_log(&ids_of(&ids)).await;
     }
 
-    async fn complete_logs(&self, replicas: &[u32]) -> anyhow::Result<Vec<(u32, Vec<Stored>)>> {
+    /// Returns the log of each of `replicas`.
+    ///
+    /// # Errors
+    /// Fails unless they are the in-sync replicas, and have committed all records.
+    pub async fn complete_logs(&self, replicas: &[u32]) -> anyhow::Result<Vec<(u32, Vec<Stored>)>> {
         let leader = self.replicas(replicas[0]).await?["owner"]
             .as_u64()
             .context("there is no leader")?;

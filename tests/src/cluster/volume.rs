@@ -1,15 +1,18 @@
 //! Volume faults: a broker's volume is lost, rolled back, swapped with another, full or slow.
 //!
-//! Full and slow volumes are separate file systems on loop devices, which requires root and the
-//! programs `mkfs.ext4`, `mount` and `fsfreeze`. A frozen file system blocks every write and sync,
-//! like an unresponsive disk.
+//! Outside the simulation, full and slow volumes are separate file systems on loop devices, which
+//! requires root and the programs `mkfs.ext4`, `mount` and `fsfreeze`. A frozen file system blocks
+//! every write and sync, like an unresponsive disk.
 
-use super::Cluster;
+use super::syncs::HANG;
+use super::{BrokerLayout, Cluster};
+use crate::simulation::{self, DiskCommand, MachineId};
 use anyhow::{Context, bail};
 use std::fs::File;
 use std::io::{ErrorKind, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 fn run(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
     let output = Command::new(program)
@@ -64,9 +67,33 @@ fn append_to_the_last_byte(mut file: File) -> anyhow::Result<()> {
 pub struct Volume {
     at: PathBuf,
     image: PathBuf,
+    /// The machine whose simulated disk stands in for the file system.
+    machine: Option<MachineId>,
 }
 
 impl Volume {
+    /// Gives a broker a volume. A simulated one has free space until it is filled.
+    pub(super) fn of(broker: &BrokerLayout, mib: u64) -> anyhow::Result<Self> {
+        if !simulation::is_active() {
+            return Self::mount(&broker.data, mib);
+        }
+
+        simulation::disk(broker.machine(), DiskCommand::Mount(broker.data.clone()));
+        Ok(Self {
+            at: broker.data.clone(),
+            image: PathBuf::new(),
+            machine: Some(broker.machine()),
+        })
+    }
+
+    /// Sends a command to the disk if it is simulated, and returns whether it is.
+    fn simulate(&self, command: DiskCommand) -> bool {
+        if let Some(machine) = self.machine {
+            simulation::disk(machine, command);
+        }
+        self.machine.is_some()
+    }
+
     /// Creates and mounts a file system of `mib` MiB for a broker that has not been started yet.
     ///
     /// # Errors
@@ -76,6 +103,7 @@ impl Volume {
         let volume = Self {
             at: at.to_owned(),
             image: at.with_extension("img"),
+            machine: None,
         };
         File::create(&volume.image)
             .and_then(|file| file.set_len(mib << 20))
@@ -93,6 +121,9 @@ impl Volume {
     /// # Errors
     /// Returns the reason if they cannot.
     pub fn possible(directory: &Path) -> anyhow::Result<()> {
+        if simulation::is_active() {
+            return Ok(());
+        }
         let volume = Self::mount(&directory.join("data-trial"), 8)?;
         volume.freeze()?;
         volume.thaw()
@@ -103,6 +134,9 @@ impl Volume {
     /// # Errors
     /// Fails if `fsfreeze` fails.
     pub fn freeze(&self) -> anyhow::Result<()> {
+        if self.simulate(DiskCommand::SyncDelay(HANG)) {
+            return Ok(());
+        }
         run("fsfreeze", &["-f", text(&self.at)])
     }
 
@@ -111,6 +145,9 @@ impl Volume {
     /// # Errors
     /// Fails if `fsfreeze` fails, for example because the volume is not frozen.
     pub fn thaw(&self) -> anyhow::Result<()> {
+        if self.simulate(DiskCommand::SyncDelay(Duration::ZERO)) {
+            return Ok(());
+        }
         run("fsfreeze", &["-u", text(&self.at)])
     }
 
@@ -123,6 +160,9 @@ impl Volume {
     /// # Errors
     /// Fails if the volume has fewer than `left` free bytes to begin with.
     pub fn fill(&self, left: u64) -> anyhow::Result<()> {
+        if self.simulate(DiskCommand::FreeBytes(Some(left))) {
+            return Ok(());
+        }
         let free = rustix::fs::statvfs(&self.at).context("ask for the room left")?;
         let bytes = (free.f_bavail * free.f_frsize)
             .checked_sub(left)
@@ -144,12 +184,18 @@ impl Volume {
     /// # Errors
     /// Fails if the volume was not filled.
     pub fn clear(&self) -> anyhow::Result<()> {
+        if self.simulate(DiskCommand::FreeBytes(None)) {
+            return Ok(());
+        }
         std::fs::remove_file(self.filler()).context("remove the filler")
     }
 }
 
 impl Drop for Volume {
     fn drop(&mut self) {
+        if self.machine.is_some() {
+            return;
+        }
         // Ignore errors, because the volume may not be frozen, mounted or present any more.
         let _ = self.thaw();
         let _ = run("umount", &["-l", text(&self.at)]);
@@ -172,6 +218,14 @@ impl Cluster {
             .get(&id)
             .and_then(|broker| broker.volume.as_ref())
             .context("a volume of its own")?)
+    }
+
+    /// Makes all changes to a simulated volume durable, so that no power loss undoes what the test
+    /// then does to its files.
+    pub fn sync_volume(&self, id: u32) {
+        if simulation::is_active() {
+            simulation::disk(self.place(id).machine(), DiskCommand::SyncAll);
+        }
     }
 
     fn aside(&self, id: u32) -> PathBuf {

@@ -16,8 +16,8 @@ use tokio::time::Instant;
 const DEADLINE: Duration = Duration::from_secs(60);
 const BACKOFF: Duration = Duration::from_millis(50);
 /// The Kafka error codes on which a request is retried. These are the codes that occur during a
-/// failover, and `CONCURRENT_TRANSACTIONS`.
-const RETRIABLE: [i16; 10] = [5, 6, 7, 14, 15, 16, 19, 20, 51, 78];
+/// failover or a disk fault, and `CONCURRENT_TRANSACTIONS`.
+const RETRIABLE: [i16; 11] = [5, 6, 7, 14, 15, 16, 19, 20, 51, 56, 78];
 
 /// The destination of a request.
 #[derive(Clone, Copy, Debug)]

@@ -43,6 +43,31 @@ pub struct Fetched {
 }
 
 impl ShareFetch<'_> {
+    /// Sends only the acknowledgements, in a `ShareAcknowledge` request.
+    ///
+    /// # Errors
+    /// Fails without a valid response.
+    pub async fn acknowledge(self, kafka: &mut Connection) -> anyhow::Result<Fetched> {
+        let response = kafka.call_any(Api::ShareAcknowledge, 1, |to| {
+            to.string(self.group).string("member").i32(self.epoch);
+            write_partition(to, self.partition, self.acks);
+            to.tags()
+        });
+        let response = response.await?;
+
+        let from = &mut Reader::new(&response, true);
+        let (_throttle_ms, code) = (from.i32()?, read_code(from)?);
+        let mut fetched = Fetched {
+            code,
+            ..Fetched::default()
+        };
+        if code == 0 {
+            let _only_partition = (from.i8()?, from.uuid()?, from.i8()?, from.i32()?);
+            fetched.acknowledge_code = read_code(from)?;
+        }
+        Ok(fetched)
+    }
+
     /// Sends the request, which waits briefly for records.
     ///
     /// # Errors

@@ -130,17 +130,6 @@ impl Caller {
         Ok(pages)
     }
 
-    /// Returns the number of pending delayed publishes to a topic.
-    pub(crate) async fn delayed(&self, topic: &str) -> Result<usize> {
-        let pages = self.pages(1, "/export/delayed").await?;
-        let all = |name| pages.iter().flat_map(move |page| items(&page[name]));
-        let is_removed =
-            |id| all("removed").any(|ids| (ids[0].as_u64()..ids[1].as_u64()).contains(&id));
-        Ok(all("added")
-            .filter(|entry| entry["topic"] == topic && !is_removed(entry["id"].as_u64()))
-            .count())
-    }
-
     /// Waits until every broker's response to a `GET` of `path` satisfies `check`.
     pub(crate) async fn everywhere(
         &self,

@@ -18,12 +18,12 @@ mod tenants;
 mod world;
 
 use crate::caller::{Caller, NO_BODY, items, until};
-use crate::kafka::{DENIED, NOT_COORDINATOR, NOT_LEADER, RETRIABLE};
 use anyhow::{Context, Result, ensure};
 use futures::StreamExt;
 use principals::{Principal, READ};
 use pubsub_core::kafka::Api;
 use pubsub_core::kafka::codec::Reader;
+use pubsub_tests::kafka::request::{DENIED, NOT_COORDINATOR, NOT_LEADER, RETRIABLE};
 use rows::{Operation, Row, rows};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

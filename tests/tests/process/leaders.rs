@@ -11,6 +11,7 @@ use pubsub_tests::cluster::{Cluster, Settings};
 use pubsub_tests::http::{Content, Http};
 use pubsub_tests::kafka::Connection;
 use pubsub_tests::kafka::batch::{Record, encode};
+use pubsub_tests::simulation::{self, Command, Link};
 use pubsub_tests::workload::Stop;
 use serde_json::json;
 use std::sync::Arc;
@@ -85,6 +86,35 @@ async fn leaders_return_after_a_restart_and_no_publish_fails() {
         },
     )
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_publish_fails_at_a_broker_that_learns_of_a_stop_late() {
+    if !simulation::is_active() {
+        return eprintln!("skipped outside the simulation");
+    }
+    let cluster = Arc::new(Cluster::ready(Settings::default()).await);
+    let topic = Topic::create(&cluster, 2, "late", "rf=3&owner_id=1&wait=ready").await;
+    topic.publish(2, "opens the link").await;
+    for (from, to, ms) in [(3, 2, 60), (2, 1, 20)] {
+        let [from, to] = [from, to].map(|id| cluster.place(id).machine());
+        let link = Link {
+            delay: Duration::from_millis(ms),
+            ..Link::default()
+        };
+        simulation::send(&Command::Link(from, to, link));
+    }
+
+    let publish_at = async |ms| {
+        tokio::time::sleep(Duration::from_millis(ms)).await;
+        topic.publish(2, ms).await
+    };
+    let publishes = futures::future::join_all((0..500).step_by(5).map(publish_at));
+    let (status, mut offsets) = tokio::join!(cluster.sigterm(1), publishes);
+
+    assert!(status.unwrap().success());
+    offsets.sort_unstable();
+    assert_eq!(offsets, Vec::from_iter(1..=100));
 }
 
 async fn partitions(

@@ -1,4 +1,4 @@
-//! The tests that start real processes. They are combined into one test binary to shorten the
+//! The tests that start the programs. They are combined into one test binary to shorten the
 //! build, because every test binary has to be compiled and linked separately.
 #![allow(clippy::unwrap_used)]
 
@@ -50,6 +50,7 @@ mod redrive;
 mod released;
 mod resilience;
 mod retention;
+mod simulation;
 mod storage;
 mod stream_tails;
 mod streams;

@@ -3,7 +3,6 @@
 
 use crate::caller::{Caller, NO_BODY, items, until};
 use crate::issuer::Issuer;
-use crate::kafka::Request;
 use anyhow::{Result, ensure};
 use pubsub_client::peer_auth::PeerSecret;
 use pubsub_client::ticket;
@@ -13,6 +12,7 @@ use pubsub_tests::cluster::shared::{Common, Shared};
 use pubsub_tests::cluster::{SECRET, Settings};
 use pubsub_tests::kafka::batch::{Producer, Record, encode, encode_in_transaction};
 use pubsub_tests::kafka::client::Client;
+use pubsub_tests::kafka::request::Request;
 use pubsub_tests::kafka::transactions::{Transactor, Version};
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -251,7 +251,7 @@ impl Fixture {
             _ => (self.topic.clone(), 0),
         };
         let offset = (api == Api::DeleteRecords).into();
-        let broker = self.other_broker.cast_signed();
+        let replicas = vec![self.other_broker.cast_signed()];
         let group = self.group.clone();
         let records = [Record::of("1")];
         let batch = match self.producer {
@@ -271,7 +271,7 @@ impl Fixture {
             partition,
             offset,
             generation: self.generation,
-            broker,
+            replicas,
             batch,
             producer: self.producer,
             configures_group: self.configures_group,

@@ -2,10 +2,10 @@
 
 use super::{CLUSTER, administrator, create_topic, expect_output, tenant};
 use crate::caller::{NO_BODY, items, until};
-use crate::kafka::Request;
 use anyhow::{Result, ensure};
 use futures::future::try_join_all;
 use pubsub_core::kafka::Api;
+use pubsub_tests::kafka::request::Request;
 use serde_json::json;
 
 const POLICY_VIOLATION: i16 = 44;

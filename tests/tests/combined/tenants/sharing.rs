@@ -2,12 +2,12 @@
 
 use super::{CLUSTER, account, administrator, create_topic, expect_output, settings, tenant};
 use crate::caller::{Caller, NO_BODY, items, until};
-use crate::kafka::{RETRIABLE, Request};
 use anyhow::{Result, ensure};
 use pubsub_core::kafka::Api;
 use pubsub_tests::cluster::Cluster;
 use pubsub_tests::kafka::batch::{Producer, Record, encode};
 use pubsub_tests::kafka::client::Client;
+use pubsub_tests::kafka::request::{RETRIABLE, Request};
 use pubsub_tests::kafka::transactions::{Transactor, Version};
 use serde_json::{Value, json};
 use std::sync::Arc;

@@ -18,6 +18,7 @@ async fn fill(topic: &Topic) {
         let records: Vec<Value> = (block * 100..block * 100 + 100).map(record).collect();
         publish(topic, "", json!({"records": records})).await;
     }
+    topic.settle().await;
 }
 
 async fn accepting(topic: &Topic, media: &str, query: &str) -> Answer {

@@ -1,0 +1,306 @@
+//! The random choices from which the workload's phrases are built.
+
+use super::faults::Fault;
+use super::operation::{Action, Ending, Membership, Operation, Protocol, Verdict, Victim};
+use super::plan::Setup;
+use super::record::{Headers, Key, Payload, Sample};
+use pubsub_tests::kafka::transactions::Version;
+use rand::RngExt;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+
+/// How many keys the operations on a compacted topic choose from.
+const KEYS: u8 = 12;
+
+/// Chooses one kind of operation or fault, with random details.
+pub(super) type Choose<T> = fn(&mut Choices) -> T;
+
+pub(super) struct Choices {
+    pub(super) rng: StdRng,
+    pub(super) setup: Setup,
+    /// The faults that this plan uses.
+    pub(super) faults: Vec<Choose<Fault>>,
+    /// The operations that this plan puts into the middle of other features' phrases.
+    pub(super) disruptions: Vec<Choose<Operation>>,
+    /// The operations with which the plan begins.
+    pub(super) opening: Vec<Operation>,
+    /// The topic and the queue that the current phrase acts on.
+    pub(super) topic: usize,
+    pub(super) queue: usize,
+}
+
+impl Choices {
+    pub(super) fn one_of<T: Copy>(&mut self, all: &[T]) -> T {
+        *all.choose(&mut self.rng).unwrap()
+    }
+
+    pub(super) fn pick(&mut self) -> usize {
+        self.rng.random_range(0..60)
+    }
+
+    pub(super) fn protocol(&mut self) -> Protocol {
+        self.one_of(&[Protocol::Http, Protocol::Kafka])
+    }
+
+    pub(super) fn on(&mut self, action: Action) -> Operation {
+        Operation {
+            topic: self.topic,
+            via: self.rng.random_range(1..=self.setup.brokers),
+            action,
+        }
+    }
+
+    pub(super) fn with(&mut self, action: impl FnOnce(&mut Self) -> Action) -> Operation {
+        let action = action(self);
+        self.on(action)
+    }
+
+    pub(super) fn sample(&mut self) -> Sample {
+        Sample(
+            self.one_of(Key::ALL),
+            self.one_of(Payload::SMALL),
+            self.one_of(Headers::ALL),
+        )
+    }
+
+    pub(super) fn publish(&mut self) -> Operation {
+        let samples = (0..self.rng.random_range(1..=3))
+            .map(|_| self.sample())
+            .collect();
+        self.publish_all(samples)
+    }
+
+    pub(super) fn publish_all(&mut self, samples: Vec<Sample>) -> Operation {
+        self.with(|c| Action::Publish {
+            protocol: c.protocol(),
+            samples,
+            pick: c.pick(),
+        })
+    }
+
+    pub(super) fn publish_one_of(&mut self, payloads: &[Payload]) -> Operation {
+        let sample = Sample(Key::None, self.one_of(payloads), Headers::None);
+        self.publish_all(vec![sample])
+    }
+
+    pub(super) fn set_all_keys(&mut self) -> Operation {
+        let sample = |key| Sample(Key::Numbered(key), Payload::Text, Headers::None);
+        self.publish_all((0..KEYS).map(sample).collect())
+    }
+
+    /// Sets or deletes a few of the numbered keys.
+    pub(super) fn change_keys(&mut self) -> Operation {
+        let mut samples = Vec::new();
+        for _ in 0..self.rng.random_range(1..=2) {
+            let key = Key::Numbered(self.rng.random_range(0..KEYS));
+            let payload = self.one_of(&[Payload::Kilobytes, Payload::Null]);
+            samples.push(Sample(key, payload, Headers::None));
+        }
+        self.publish_all(samples)
+    }
+
+    pub(super) fn publish_keyed(&mut self) -> Operation {
+        self.with(|c| Action::PublishKeyed {
+            sample: c.sample(),
+            is_delayed: c.rng.random(),
+            pick: c.pick(),
+        })
+    }
+
+    pub(super) fn redrive(&mut self) -> Operation {
+        self.on(Action::Redrive { queue: self.queue })
+    }
+
+    pub(super) fn version(&mut self) -> Version {
+        self.one_of(&[Version::One, Version::Two])
+    }
+
+    pub(super) fn transact(&mut self) -> Operation {
+        let samples = (0..self.rng.random_range(1..=3))
+            .map(|_| self.sample())
+            .collect();
+        self.with(|c| Action::Transact {
+            version: c.version(),
+            samples,
+            pick: c.pick(),
+        })
+    }
+
+    pub(super) fn end(&mut self) -> Operation {
+        self.with(|c| {
+            Action::EndTransaction(c.one_of(&[
+                Ending::Commit,
+                Ending::Commit,
+                Ending::Abort,
+                Ending::Replace,
+                Ending::Evict,
+            ]))
+        })
+    }
+
+    pub(super) fn read(&mut self) -> Operation {
+        self.with(|c| Action::Read {
+            protocol: c.protocol(),
+            pick: c.pick(),
+        })
+    }
+
+    pub(super) fn commit(&mut self) -> Operation {
+        self.with(|c| Action::Commit {
+            protocol: c.protocol(),
+            pick: c.pick(),
+        })
+    }
+
+    pub(super) fn join(&mut self) -> Operation {
+        let all = [
+            Membership::BrokerAssigned,
+            Membership::ClientAssigned,
+            Membership::Subscriber,
+        ];
+        self.with(|c| Action::Join {
+            membership: c.one_of(&all),
+            pick: c.pick(),
+        })
+    }
+
+    pub(super) fn configure(&mut self, allows_huge: bool) -> Operation {
+        self.with(|c| Action::Configure {
+            incremental: c.rng.random(),
+            allows_huge,
+            pick: c.pick(),
+        })
+    }
+
+    pub(super) fn delay(&mut self, delay_ms: u64) -> Operation {
+        self.with(|c| Action::Delay {
+            sample: c.sample(),
+            delay_ms,
+            pick: c.pick(),
+        })
+    }
+
+    pub(super) fn take(&mut self) -> Operation {
+        self.with(|c| Action::Take {
+            queue: c.queue,
+            max_records: c.one_of(&[1, 3, 10]),
+        })
+    }
+
+    pub(super) fn ack(&mut self, verdict: Verdict) -> Operation {
+        self.with(|c| Action::Ack {
+            queue: c.queue,
+            verdict,
+            pick: c.pick(),
+        })
+    }
+
+    pub(super) fn any_ack(&mut self) -> Operation {
+        let verdict = self.one_of(&[
+            Verdict::Done,
+            Verdict::Done,
+            Verdict::Retry,
+            Verdict::Dead,
+            Verdict::Back,
+            Verdict::Snooze,
+        ]);
+        self.ack(verdict)
+    }
+
+    pub(super) fn ack_expired(&mut self) -> Operation {
+        self.on(Action::AckExpired { queue: self.queue })
+    }
+
+    pub(super) fn reset(&mut self) -> Operation {
+        self.with(|c| Action::Reset {
+            queue: c.queue,
+            to_latest: c.rng.random_ratio(1, 4),
+        })
+    }
+
+    pub(super) fn republish(&mut self) -> Operation {
+        self.with(|c| Action::Republish {
+            protocol: c.protocol(),
+            to: c.one_of(&[0, 1]),
+        })
+    }
+
+    pub(super) fn purge(&mut self) -> Operation {
+        self.with(|c| Action::Purge {
+            protocol: c.protocol(),
+            pick: c.pick(),
+        })
+    }
+
+    pub(super) fn recreate(&mut self) -> Operation {
+        self.with(|c| Action::Recreate {
+            protocol: c.protocol(),
+            partitions: c.one_of(&[1, 2]),
+            murmur2: c.rng.random(),
+        })
+    }
+
+    pub(super) fn share(&mut self) -> Operation {
+        self.with(|c| Action::Share {
+            queue: c.queue,
+            verdict: c.one_of(&[Verdict::Done, Verdict::Retry, Verdict::Dead]),
+        })
+    }
+
+    pub(super) fn wait(&mut self) -> Operation {
+        self.with(|c| Action::Wait {
+            ms: c.rng.random_range(200..2_500),
+        })
+    }
+
+    pub(super) fn restart(&mut self) -> Operation {
+        self.with(|c| Action::Restart {
+            kill: c.rng.random(),
+        })
+    }
+
+    pub(super) fn elect(&mut self) -> Operation {
+        self.on(Action::Elect(Protocol::Http))
+    }
+
+    pub(super) fn set_replication_factor(&mut self) -> Operation {
+        self.with(|c| Action::SetReplicationFactor(c.rng.random_range(2..=c.setup.brokers.max(3))))
+    }
+
+    /// Removes a replica and adds one, with a disruption after each change.
+    pub(super) fn replace_replica(&mut self, disruption: Choose<Operation>) -> Vec<Operation> {
+        vec![
+            self.on(Action::SetReplicationFactor(2)),
+            disruption(self),
+            self.on(Action::SetReplicationFactor(3)),
+            disruption(self),
+            self.on(Action::ReadReplicas),
+        ]
+    }
+
+    /// Returns a number below `2^bits`, for which every order of magnitude is equally likely.
+    pub(super) fn magnitude(&mut self, bits: u32) -> u32 {
+        let bits = self.rng.random_range(0..=bits);
+        self.rng.random_range((1 << bits) / 2..1 << bits)
+    }
+
+    pub(super) fn fault(&mut self) -> Fault {
+        let choose = self.faults.choose(&mut self.rng).copied();
+        choose.map_or(Fault::Kill, |choose| choose(self))
+    }
+
+    /// An operation takes a few milliseconds, so the fault begins within the next few.
+    pub(super) fn disturb(&mut self) -> Operation {
+        self.with(|c| Action::Disturb {
+            fault: c.fault(),
+            victim: c.one_of(&[Victim::Via, Victim::Leader, Victim::Leader, Victim::Standby]),
+            after_ms: c.magnitude(6).into(),
+            lasts_ms: c.one_of(&[10, 500, 2_000, 4_000, 8_000]),
+        })
+    }
+
+    pub(super) fn disruption(&mut self) -> Operation {
+        let choose = self.disruptions.choose(&mut self.rng).copied();
+        choose.unwrap_or(Self::wait)(self)
+    }
+}

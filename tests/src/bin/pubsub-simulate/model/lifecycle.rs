@@ -1,0 +1,588 @@
+//! Operations on whole topics and on the cluster.
+
+use super::applications::HOUR_MS;
+use super::caller::{NO_BODY, until};
+use super::operation::{Ending, Protocol, Verdict};
+use super::record::{Headers, Key, Payload, Sample};
+use super::run::{Run, TOPICS};
+use super::settings::HUGE_BYTES_MAX;
+use super::state::{Position, Queue, Topic};
+use super::subscriptions::Followers;
+use anyhow::{Context, Result, ensure};
+use pubsub_core::kafka::Api;
+use pubsub_tests::cluster::await_condition::scaled;
+use pubsub_tests::kafka::request::Request;
+use pubsub_tests::kafka::transactions::Version;
+use serde_json::{Value, json};
+use std::time::Duration;
+
+pub(super) const PARTITIONS_MAX: usize = 4;
+const TOPIC_ALREADY_EXISTS: i16 = 36;
+const INVALID_PARTITIONS: i16 = 37;
+pub(super) const POLICY_VIOLATION: i16 = 44;
+
+impl Run {
+    pub(super) fn path(&self, topic: usize) -> String {
+        format!("/admin/topics/{}", self.topics[topic].name)
+    }
+
+    /// Waits until every broker's description of a topic matches the model, so that the next
+    /// operation can go to any of them.
+    pub(super) async fn await_metadata(&self, topic: usize) -> Result<()> {
+        let Topic {
+            partitions,
+            compact,
+            murmur2,
+            allows_huge,
+            segment_ms,
+            ..
+        } = &self.topics[topic];
+        let agrees = |found: Value| {
+            let config = &found["config"];
+            found["partition_count"] == partitions.len()
+                && config["compact"] == *compact
+                && config["retention_ms"].is_null()
+                && (config["partitioner"] == "murmur2") == *murmur2
+                // Do not compare `max_record_bytes` for a dead-letter topic, because brokers set
+                // that limit themselves to fit the dead letters.
+&& (topic >= TOPICS || (config["max_record_bytes"] == HUGE_BYTES_MAX) == *allows_huge)
+                && config["kafka_settings"]["segment.ms"].as_str() == segment_ms.as_deref()
+        };
+        let path = self.path(topic);
+        self.caller
+            .everywhere(&path, |found| {
+                if partitions.is_empty() {
+                    found.status == 404
+                } else {
+                    agrees(found.json())
+                }
+            })
+            .await
+    }
+
+    pub(super) async fn alter(&self, topic: usize, settings: Value) -> Result<()> {
+        self.caller
+            .call(self.via, &format!("PATCH {}", self.path(topic)), &settings)
+            .await
+            .map(drop)
+    }
+
+    pub(super) async fn create(
+        &mut self,
+        topic: usize,
+        protocol: Protocol,
+        partitions: usize,
+        murmur2: bool,
+    ) -> Result<()> {
+        match protocol {
+            Protocol::Http => {
+                let body = json!({"name": self.topics[topic].name, "partitions": partitions, "rf": self.caller.replication_factor()});
+                let (operation, body) = match partitions {
+                    1 => ("POST /admin/topics?wait=ready", body),
+                    _ => ("POST /admin/topics:batch", json!({"topics": [body]})),
+                };
+                self.caller.call(self.via, operation, &body).await?;
+            }
+            Protocol::Kafka => {
+                let code = self
+                    .kafka(Api::CreateTopics, &self.request(topic, partitions))
+                    .await?
+                    .code;
+                ensure!(
+                    [0, TOPIC_ALREADY_EXISTS].contains(&code),
+                    "CreateTopics returned error code {code}"
+                );
+            }
+        }
+        self.topics[topic]
+            .partitions
+            .resize_with(partitions, Default::default);
+        self.await_metadata(topic).await?;
+        self.alter(topic, json!({"dedup_window_ms": HOUR_MS}))
+            .await?;
+        if murmur2 {
+            self.alter(topic, json!({"partitioner": "murmur2"})).await?;
+            self.topics[topic].murmur2 = true;
+        }
+        self.await_metadata(topic).await
+    }
+
+    /// Deletes a topic in the cluster, but not in the model. The response is not checked, because
+    /// the request may be retried, and the retry fails if the first attempt already deleted the
+    /// topic.
+    async fn delete(&self, topic: usize, protocol: Protocol) -> Result<()> {
+        let path = self.path(topic);
+        match protocol {
+            Protocol::Http => {
+                _ = self
+                    .caller
+                    .send(self.via, &format!("DELETE {path}"), NO_BODY)
+                    .await?
+            }
+            Protocol::Kafka => {
+                _ = self
+                    .kafka(Api::DeleteTopics, &self.request(topic, 0))
+                    .await?;
+            }
+        }
+        self.caller
+            .everywhere(&path, |found| found.status == 404)
+            .await
+    }
+
+    /// Deletes and recreates a topic. The new topic has no records, offsets, jobs or delayed
+    /// records. Its queues keep their settings and dead letters.
+    pub(super) async fn recreate(
+        &mut self,
+        topic: usize,
+        protocol: Protocol,
+        partitions: usize,
+        murmur2: bool,
+    ) -> Result<()> {
+        self.delete(topic, protocol).await?;
+        self.delayed.take_if(|(target, ..)| *target == topic);
+        self.followers.forget(topic);
+        let model = &mut self.topics[topic];
+        model.queues.iter_mut().for_each(Queue::clear);
+        *model = Topic {
+            name: model.name.clone(),
+            queues: std::mem::take(&mut model.queues),
+            ..Topic::default()
+        };
+        self.create(topic, protocol, partitions, murmur2).await?;
+        self.commit_without(&[topic]).await?;
+        self.check_queue(topic, 0).await?;
+        self.check_queue(topic, 1).await
+    }
+
+    pub(super) async fn add_partition(&mut self, topic: usize, protocol: Protocol) -> Result<()> {
+        // Commit the open transaction first. Adding a partition can move a key to a different
+        // partition. The queue keeps that key's jobs in order only if it can already see the older
+        // jobs. It cannot see records in an open transaction.
+        for partition in 0..self.topics[topic].partitions.len() {
+            self.commit_if_open_in(topic, partition).await?;
+        }
+        let partitions = PARTITIONS_MAX.min(self.topics[topic].partitions.len() + 1);
+        match protocol {
+            Protocol::Http => self.alter(topic, json!({"partitions": partitions})).await?,
+            Protocol::Kafka => {
+                // Accept `INVALID_PARTITIONS`, which means that the request does not increase the
+                // partition count. That happens on a retry, or if the topic already has
+                // `PARTITIONS_MAX` partitions.
+                let code = self
+                    .kafka(Api::CreatePartitions, &self.request(topic, partitions))
+                    .await?
+                    .code;
+                ensure!(
+                    [0, INVALID_PARTITIONS].contains(&code),
+                    "CreatePartitions returned error code {code}"
+                );
+            }
+        }
+        let model = &mut self.topics[topic];
+        model.grown |= partitions > model.partitions.len();
+        model.partitions.resize_with(partitions, Default::default);
+        self.await_metadata(topic).await
+    }
+
+    /// Turns compaction on, and waits until it has removed a record. Compaction stays on during
+    /// later operations.
+    pub(super) async fn compact(&mut self, topic: usize, version: Option<Version>) -> Result<()> {
+        if self.topics[topic].compact {
+            return Ok(());
+        }
+        let sample = Sample(Key::Text, Payload::Text, Headers::None);
+        let record = self.sample(sample);
+        let partition = self.topics[topic].partition_for(&record, 0);
+        self.commit_if_open_in(topic, partition).await?;
+        let superseded = self.topics[topic].partitions[partition].records.len();
+        // Publish three records with the same key, so that compaction removes the first. Two
+        // records would not be enough, because compaction never processes the newest batch.
+        for protocol in [Protocol::Kafka, Protocol::Http, Protocol::Kafka] {
+            self.publish(topic, protocol, vec![record.clone()], 0)
+                .await?;
+        }
+        if let Some(version) = version {
+            self.transact(topic, version, &[sample], 0).await?;
+            self.end_transaction(Ending::Abort).await?;
+            let keyless = self.sample(Sample(Key::None, Payload::Text, Headers::None));
+            self.publish(topic, Protocol::Http, vec![keyless], partition)
+                .await?;
+            self.transact(topic, version, &[sample], 0).await?;
+            self.reach("a partition with an open transaction is compacted", true);
+        }
+        self.topics[topic].compact = true;
+        self.retake_if_compacted(topic).await?;
+        self.topics[topic].expires_tombstones = self.setup.tombstone_ms.is_some();
+        self.topics[topic].mark_removable();
+
+        let mut settings = json!({"compact": true});
+        for (name, ms) in [
+            ("delete.retention.ms", self.setup.tombstone_ms),
+            ("max.compaction.lag.ms", self.setup.compaction_lag_ms),
+        ] {
+            if let Some(ms) = ms {
+                settings["kafka_settings"][name] = ms.to_string().into();
+            }
+        }
+        self.alter(topic, settings).await?;
+        self.await_metadata(topic).await?;
+        until("compaction removes a superseded record", async || {
+            let found = self
+                .read_http(topic, (partition, superseded), superseded + 1)
+                .await?;
+            ensure!(
+                found.iter().all(|record| record["offset"] != superseded),
+                "{superseded} is still there"
+            );
+            Ok(())
+        })
+        .await?;
+        self.read(topic, Protocol::Kafka, (partition, superseded))
+            .await
+    }
+
+    /// Sets a short retention time, so that retention deletes every record of a topic.
+    pub(super) async fn trim(&mut self, topic: usize) -> Result<()> {
+        // Use a retention time of one second, not less. A retention check that starts with this
+        // setting may still be running when the next test operation publishes records. Those
+        // records must be too new for that check to delete.
+        self.alter(
+            topic,
+            json!({"retention_ms": u64::try_from(scaled(Duration::from_secs(1)).as_millis())?}),
+        )
+        .await?;
+        let model = &mut self.topics[topic];
+        model
+            .partitions
+            .iter_mut()
+            .for_each(|log| log.start = log.records.len());
+        let starts: Vec<_> = model.partitions.iter().map(|log| log.start).collect();
+        self.await_starts(topic, &starts).await?;
+        self.alter(topic, json!({"retention_ms": null})).await?;
+        for queue in 0..2 {
+            // Acknowledge the jobs that are in flight. This must succeed even though retention has
+            // deleted their records.
+            self.ack_all(topic, queue).await?;
+            self.topics[topic].queues[queue].clear();
+        }
+        self.await_metadata(topic).await
+    }
+
+    /// Waits until every replica's log starts at the offset of its partition.
+    async fn await_starts(&self, topic: usize, starts: &[usize]) -> Result<()> {
+        let path = format!("/replicas/{}", self.topics[topic].name);
+        for broker in self.caller.cluster.ids() {
+            until("every replica deletes the records", async || {
+                let found = self.caller.get_at(broker, &path).await?.json();
+                for (index, start) in starts.iter().enumerate() {
+                    let partition = &found["partitions"][index];
+                    let replicas = partition["replicas"].as_array().context("no replicas")?;
+                    ensure!(
+                        !replicas.contains(&json!(broker)) || partition["log_start"] == *start,
+                        "broker {broker} does not start at {start}: {partition}"
+                    );
+                }
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Sets `retention_groups`, and waits until each partition starts at the queue's first
+    /// unfinished job. Does nothing if the queue may skip records, because it does so only when it
+    /// reaches them.
+    pub(super) async fn trim_finished(&mut self, topic: usize, queue: usize) -> Result<()> {
+        let model = &self.topics[topic];
+        let unfinished = model.unfinished(queue);
+        let mut starts = Vec::new();
+        for (partition, log) in model.partitions.iter().enumerate() {
+            let first = unfinished.iter().find(|position| position.0 == partition);
+            starts.push(first.map_or(log.records.len(), |position| position.1));
+        }
+        let mut logs = model.partitions.iter().zip(&starts);
+        let mut records = model
+            .partitions
+            .iter()
+            .flat_map(|log| &log.records[log.start..]);
+        let may_skip =
+            model.compact || records.any(|it| !it.is_visible() || it.failed_in().is_some());
+        if may_skip || logs.all(|(log, start)| log.start == *start) {
+            return Ok(());
+        }
+
+        let groups = json!({"retention_groups": [model.queues[queue].group]});
+        self.alter(topic, groups).await?;
+        self.await_starts(topic, &starts).await?;
+
+        self.alter(topic, json!({"retention_groups": null})).await?;
+        self.caller
+            .everywhere(&self.path(topic), |found| {
+                found.json()["config"]["retention_groups"].is_null()
+            })
+            .await?;
+
+        for (partition, start) in starts.into_iter().enumerate() {
+            self.advance_start(topic, partition, start).await?;
+            self.read(topic, Protocol::Http, (partition, 0)).await?;
+        }
+        self.reach("retention deletes finished jobs", true);
+        self.check_queue(topic, queue).await
+    }
+
+    /// Deletes the oldest records of a partition, up to an offset that the arbitrary number `pick`
+    /// selects. Offsets in the middle of a batch are preferred. If `pick` is a multiple of 4,
+    /// deletes all records of the partition.
+    pub(super) async fn purge(
+        &mut self,
+        topic: usize,
+        protocol: Protocol,
+        pick: usize,
+    ) -> Result<()> {
+        let model = &self.topics[topic];
+        let (inside, others): (Vec<_>, Vec<_>) =
+            model
+                .positions()
+                .into_iter()
+                .partition(|(partition, offset)| {
+                    model.partitions[*partition].inside_batches.contains(offset)
+                });
+        let positions = if inside.is_empty() { others } else { inside };
+        let Some(&(partition, offset)) = positions.get(pick % positions.len().max(1)) else {
+            return Ok(());
+        };
+        let (offset, start) = match pick % 4 {
+            0 => (-1, model.partitions[partition].records.len()),
+            _ => (offset.try_into()?, offset),
+        };
+        if protocol == Protocol::Http {
+            let body =
+                json!({"partition": partition, "before_offset": (offset >= 0).then_some(offset)});
+            let purged = self
+                .caller
+                .call(self.via, &format!("POST {}/purge", self.path(topic)), &body)
+                .await?;
+            ensure!(
+                purged["partitions"] == json!([{"partition": partition, "log_start": start}]),
+                "{purged}"
+            );
+        } else {
+            let response = self
+                .kafka(
+                    Api::DeleteRecords,
+                    &Request {
+                        offset,
+                        ..self.request(topic, partition)
+                    },
+                )
+                .await?;
+            let expected = if model.compact {
+                (POLICY_VIOLATION, -1)
+            } else {
+                (0, start.try_into()?)
+            };
+            ensure!(
+                (response.code, response.number) == expected,
+                "DeleteRecords returned {response:?}, not {expected:?}"
+            );
+        }
+        if protocol == Protocol::Http || !model.compact {
+            self.advance_start(topic, partition, start).await?;
+        }
+        // A follower that has left the ISR without knowing it still serves the deleted records.
+        if !self.was_calm {
+            let logs = self.topics[topic].partitions.iter();
+            let starts: Vec<_> = logs.map(|log| log.start).collect();
+            self.await_starts(topic, &starts).await?;
+        }
+        self.read(topic, Protocol::Http, (partition, 0)).await
+    }
+
+    /// Updates the model after the records of a partition below `start` were deleted.
+    async fn advance_start(&mut self, topic: usize, partition: usize, start: usize) -> Result<()> {
+        self.topics[topic].partitions[partition].start = start;
+        let is_deleted = |position: &Position| position.0 == partition && position.1 < start;
+        for queue in 0..2 {
+            for position in self.topics[topic].queues[queue]
+                .in_flight()
+                .into_iter()
+                .filter(is_deleted)
+            {
+                self.ack(topic, queue, position, Verdict::Done).await?;
+            }
+            self.topics[topic].queues[queue]
+                .jobs
+                .retain(|position, _| !is_deleted(position));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn restart(&mut self, kill: bool) -> Result<()> {
+        self.caller.faults.restart(self.via, kill).await?;
+        let in_flight = self
+            .topics
+            .iter()
+            .flat_map(|topic| &topic.queues)
+            .flat_map(Queue::in_flight)
+            .count();
+        self.restarts += 1;
+        self.reach(
+            "a broker restarts during a transaction",
+            self.transaction.is_open(),
+        );
+        self.reach("a broker restarts while jobs are in flight", in_flight > 0);
+        Ok(())
+    }
+
+    /// Returns the topics that exist. A dead-letter topic is created with its first record.
+    pub(super) fn existing_topics(&self) -> Vec<usize> {
+        (0..self.topics.len())
+            .filter(|topic| !self.topics[*topic].partitions.is_empty())
+            .collect()
+    }
+
+    /// Finishes whatever the model could not predict in a backup or a mirror.
+    pub(super) async fn prepare_for_copy(&mut self) -> Result<()> {
+        // Wait for the pending delayed record if its partition's log may end in transaction
+        // markers. A restore keeps those markers only if the record is delivered before the backup,
+        // and the model cannot predict whether it will be.
+        let is_uncertain = |(topic, partition, _): &(usize, usize, _)| {
+            let model = &self.topics[*topic];
+            let log = &self.topics[*topic].partitions[*partition];
+            model.compact || log.visible_end() < log.records.len()
+        };
+        if self.delayed.as_ref().is_some_and(is_uncertain) {
+            self.await_delayed().await?;
+        }
+        for (topic, queue) in (0..TOPICS).flat_map(|topic| [(topic, 0), (topic, 1)]) {
+            for position in self.topics[topic].queues[queue].in_flight() {
+                if self.topics[topic].record(position).removable {
+                    self.ack(topic, queue, position, Verdict::Done).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes a backup, deletes all topics and groups, and restores them. The state must be
+    /// unchanged, except that jobs that were in flight are delivered again with the same attempt
+    /// number.
+    pub(super) async fn back_up_and_restore(&mut self) -> Result<()> {
+        self.prepare_for_copy().await?;
+        let directory = tempfile::tempdir_in(self.caller.cluster.dir())?;
+        let backup = directory.path().join("backup").display().to_string();
+        let existing = self.existing_topics();
+        let names = existing
+            .iter()
+            .flat_map(|topic| ["--topic", &self.topics[*topic].name]);
+        self.pubsub(
+            &["backup", &backup, "--report"]
+                .into_iter()
+                .chain(names)
+                .collect::<Vec<_>>(),
+        )
+        .await?;
+        for topic in &existing {
+            self.delete(*topic, Protocol::Http).await?;
+        }
+        // Delete the queues' groups. Also delete the consumer group, unless the open transaction
+        // has pending offsets for it, because such a group cannot be deleted.
+        let readers = self.transaction.offsets.is_empty().then_some(&self.group);
+        for group in self.topics[0]
+            .queues
+            .iter()
+            .map(|queue| &queue.group)
+            .chain(readers)
+        {
+            until("the group is deleted", async || {
+                let response = self
+                    .caller
+                    .send(self.via, &format!("DELETE /groups/{group}"), NO_BODY)
+                    .await?;
+                ensure!([200, 404].contains(&response.status), "{response}");
+                Ok(())
+            })
+            .await?;
+        }
+        self.pubsub(&["restore", &backup]).await?;
+        self.followers = Followers::default();
+        for topic in existing {
+            self.await_metadata(topic).await?;
+            self.restored(topic);
+        }
+        self.reach(
+            "a backup is taken during a transaction",
+            self.transaction.is_open(),
+        );
+        self.commit_without(&[0, 1]).await?;
+        self.await_delayed().await?;
+        for topic in 0..TOPICS {
+            self.retake_if_compacted(topic).await?;
+            self.check_scheduled(topic).await?;
+            self.check_dead_letters(topic, 0).await?;
+            self.look_up(topic).await?;
+        }
+        self.read_all().await.context("after the restore")
+    }
+
+    fn restored(&mut self, topic: usize) {
+        let model = &mut self.topics[topic];
+        // A backup of a partition ends before the first record of the open transaction. Later
+        // records are not restored, even if they do not belong to the transaction.
+        for log in &mut model.partitions {
+            let end = log.visible_end();
+            log.records.truncate(end);
+            log.inside_batches.retain(|offset| *offset < end);
+        }
+        let has_hidden = model
+            .partitions
+            .iter()
+            .any(|log| log.visible().count() < log.records.len() - log.start);
+        let has_kafka = model
+            .positions()
+            .into_iter()
+            .any(|position| model.record(position).origin == Protocol::Kafka);
+        model.queues.iter_mut().for_each(Queue::return_in_flight);
+        // A backup does not contain idempotency keys, so the restored topic has forgotten them.
+        model.keyed.clear();
+        model.grown = false;
+        let has_scheduled = !model.scheduled.is_empty();
+        let has_redriven = model.queues.iter().any(|queue| !queue.redriven.is_empty());
+        let has_open = model.queues.iter().any(Queue::has_waiting);
+        let has_huge = model
+            .positions()
+            .into_iter()
+            .any(|position| model.record(position).is_huge());
+        let has_metadata = model
+            .commits
+            .values()
+            .any(|(_, metadata)| !metadata.is_empty());
+        let is_cut = model
+            .partitions
+            .iter()
+            .any(|log| log.inside_batches.contains(&log.start));
+        self.reach("a log that starts inside a batch is restored", is_cut);
+        self.reach("a pending delayed record is restored", has_scheduled);
+        self.reach(
+            "a queue with redriven dead letters is restored",
+            has_redriven,
+        );
+        self.reach("a record above 4 MiB is restored", has_huge);
+        self.reach("an offset with metadata is restored", has_metadata);
+        self.reach("a log with ended transactions is restored", has_hidden);
+        self.reach("a Kafka record is restored", has_kafka);
+        self.reach("a queue with open jobs is restored", has_open);
+    }
+
+    /// Runs a command. If a fault interrupts it, runs it again, as the manual says.
+    pub(super) async fn pubsub(&self, arguments: &[&str]) -> Result<()> {
+        let outcome = self.caller.pubsub(self.via, arguments).await;
+        if outcome.is_ok() || self.was_calm {
+            return outcome;
+        }
+
+        self.await_health().await?;
+        self.caller.pubsub(self.via, arguments).await
+    }
+}

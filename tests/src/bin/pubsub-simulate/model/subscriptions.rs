@@ -1,0 +1,401 @@
+//! The model test's operations that read with filters, tokens for end users and selectors, and the
+//! scripted sequence that combines them with recreated topics, added partitions and a purge.
+
+use super::caller::{items, until};
+use super::operation::{Action, Ending, Operation, Protocol};
+use super::record::{Expected, Headers, Key, Payload, Sample};
+use super::run::{Run, TOPICS};
+use super::state::{Position, position_of};
+use anyhow::{Context, Result, ensure};
+use pubsub_tests::cluster::await_condition::scaled;
+use pubsub_tests::kafka::transactions::Version;
+use pubsub_tests::sse::EventStream;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+const RECONNECTIONS_MAX: usize = 20;
+
+pub(super) fn script() -> Vec<Operation> {
+    let samples = || {
+        vec![
+            Sample(Key::Text, Payload::Json, Headers::Repeated),
+            Sample(Key::None, Payload::Text, Headers::Text),
+            Sample(Key::Empty, Payload::Binary, Headers::None),
+            Sample(Key::Text, Payload::Null, Headers::Text),
+            Sample(Key::Binary, Payload::Json, Headers::Text),
+        ]
+    };
+    let publish = |protocol, pick| Action::Publish {
+        protocol,
+        samples: samples(),
+        pick,
+    };
+    let recreate = |protocol, partitions| Action::Recreate {
+        protocol,
+        partitions,
+        murmur2: false,
+    };
+    let take = |priority| Action::TakeSelected { queue: 0, priority };
+    let transact = Action::Transact {
+        version: Version::Two,
+        samples: samples(),
+        pick: 0,
+    };
+    let (http, kafka) = (Protocol::Http, Protocol::Kafka);
+    let purge = Action::Purge {
+        protocol: http,
+        pick: 1,
+    };
+
+    let actions = [
+        (0, publish(http, 0)),
+        (1, publish(kafka, 1)),
+        (0, Action::FollowSelector),
+        (1, Action::ReadFiltered),
+        (0, take(true)),
+        (0, take(false)),
+        // The new topic has the offsets that the readers have already seen in the old one.
+        (0, recreate(kafka, 2)),
+        (0, publish(kafka, 0)),
+        (0, Action::FollowSelector),
+        (0, Action::ReadFiltered),
+        (0, take(false)),
+        (1, Action::AddPartition { protocol: http }),
+        (1, publish(http, 2)),
+        (0, transact),
+        (0, Action::FollowSelector),
+        (0, Action::EndTransaction(Ending::Abort)),
+        (0, publish(http, 1)),
+        (0, purge),
+        (0, Action::ReadFiltered),
+        (0, Action::FollowSelector),
+        (1, recreate(http, 1)),
+        (1, publish(http, 0)),
+        (0, take(true)),
+    ];
+    let brokers = [1, 2, 3].into_iter().cycle();
+    let operations = actions.into_iter().zip(brokers);
+    operations
+        .map(|((topic, action), via)| Operation { topic, via, action })
+        .collect()
+}
+
+/// The records that a reader wants.
+#[derive(Clone, Copy, Debug)]
+enum Wanted {
+    All,
+    Key,
+    Header,
+}
+
+impl Wanted {
+    fn query(self) -> &'static str {
+        match self {
+            Self::All => "",
+            Self::Key => "&key_prefix=ke",
+            Self::Header => "&filter=header:trace=7",
+        }
+    }
+
+    fn matches(self, record: &Expected) -> bool {
+        match self {
+            Self::All => true,
+            Self::Key => record.http["key"] == "key",
+            Self::Header => record.http["headers"]["trace"] == "7",
+        }
+    }
+}
+
+/// A reader without stored offsets.
+struct Reader {
+    wanted: Wanted,
+    /// The next offset, by topic and partition.
+    next: BTreeMap<(usize, usize), usize>,
+    /// The poll's position or the stream's last event id.
+    resume_at: String,
+}
+
+impl Reader {
+    fn new(wanted: Wanted) -> Self {
+        Self {
+            wanted,
+            next: BTreeMap::new(),
+            resume_at: String::new(),
+        }
+    }
+
+    /// Returns the wanted records of a topic that this reader has not passed yet.
+    fn unread(&self, run: &Run, topic: usize) -> Vec<Position> {
+        let model = &run.topics[topic];
+        let mut positions = model.positions();
+        positions.retain(|&(partition, offset)| {
+            let next = self.next.get(&(topic, partition)).copied();
+            offset >= next.unwrap_or(0) && self.wanted.matches(model.record((partition, offset)))
+        });
+        positions
+    }
+
+    /// Returns the unread records that compaction cannot have removed.
+    fn required(&self, run: &Run, topic: usize) -> Vec<Position> {
+        let mut positions = self.unread(run, topic);
+        positions.retain(|position| !run.topics[topic].record(*position).removable);
+        positions
+    }
+
+    fn expects_more(&self, run: &Run, topics: &[usize]) -> bool {
+        let mut topics = topics.iter();
+        topics.any(|topic| !self.required(run, *topic).is_empty())
+    }
+
+    /// Checks that a record is the next wanted one of its partition.
+    fn receive(&mut self, run: &Run, topic: usize, found: &Value) -> Result<()> {
+        let position = position_of(found)?;
+        let (partition, offset) = position;
+        let place = format!("{}/{partition}@{offset}", run.topics[topic].name);
+        ensure!(
+            self.unread(run, topic).contains(&position),
+            "{place} is repeated, hidden, or not {:?}",
+            self.wanted
+        );
+
+        let mut skipped = self.required(run, topic);
+        skipped.retain(|other| other.0 == partition && other.1 < offset);
+        ensure!(skipped.is_empty(), "{place} came before {skipped:?}");
+
+        let mut expected = run.topics[topic].record(position).clone();
+        expected.learn_time(found);
+        expected.check_http(found).context(place)?;
+        self.next.insert((topic, partition), offset + 1);
+        Ok(())
+    }
+}
+
+/// The readers of a pattern that resume throughout a run. They do not survive a restore.
+#[derive(Default)]
+pub(super) struct Followers {
+    /// Pairs of a poll's reader and a stream's.
+    readers: Vec<[Reader; 2]>,
+}
+
+impl Followers {
+    /// Notes that a topic was recreated, so that the readers must get it from its start.
+    pub(super) fn forget(&mut self, topic: usize) {
+        for reader in self.readers.iter_mut().flatten() {
+            reader.next.retain(|(other, _), _| *other != topic);
+        }
+    }
+}
+
+impl Run {
+    /// Returns a pattern that matches the run's topics, but not their dead-letter topics.
+    pub(super) fn pattern(&self) -> String {
+        format!("{}-topic*", self.tenant)
+    }
+
+    /// Returns the topic that a record or a response names. It must be one of `topics`.
+    pub(super) fn topic_among(&self, topics: &[usize], found: &Value) -> Result<usize> {
+        let name = &found["topic"];
+        let mut topics = topics.iter().copied();
+        let topic = topics.find(|topic| *name == self.topics[*topic].name);
+        topic.with_context(|| format!("{name} was not requested"))
+    }
+
+    /// Reads and streams a topic with each kind of filter, and with a token for an end user.
+    pub(super) async fn read_filtered(&self, topic: usize) -> Result<()> {
+        let base = format!("/topics/{}", self.topics[topic].name);
+        let body = json!({"subject": self.tenant, "keys": ["key"]});
+        let operation = format!("POST {base}/tokens");
+        let issued = self.caller.call(self.via, &operation, &body).await?;
+        let token = format!("&token={}", issued["token"].as_str().context("no token")?);
+
+        for (wanted, query) in [
+            (Wanted::Key, Wanted::Key.query()),
+            (Wanted::Header, Wanted::Header.query()),
+            (Wanted::Key, token.as_str()),
+        ] {
+            for partition in 0..self.topics[topic].partitions.len() {
+                let path = format!("{base}/records?partition={partition}{query}");
+                self.scan(Reader::new(wanted), &path, topic, partition)
+                    .await?;
+            }
+
+            let path = format!("{base}/stream?from=earliest{query}");
+            self.stream(&mut Reader::new(wanted), &path, &[topic])
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Continues the polls and streams of the run's pattern, until they have all records.
+    pub(super) async fn follow_selector(&mut self) -> Result<()> {
+        let mut readers = std::mem::take(&mut self.followers.readers);
+        if readers.is_empty() {
+            readers.extend([Wanted::All, Wanted::Header].map(|it| [it; 2].map(Reader::new)));
+        }
+
+        let topics = Vec::from_iter(0..TOPICS);
+        for [of_poll, of_stream] in &mut readers {
+            let query = format!("topics={}{}", self.pattern(), of_poll.wanted.query());
+            self.poll_selector(of_poll, &query, &topics)
+                .await
+                .context("in a poll of a pattern")?;
+            self.stream(of_stream, &format!("/stream?{query}"), &topics)
+                .await
+                .context("in a stream of a pattern")?;
+        }
+        self.followers.readers = readers;
+        Ok(())
+    }
+
+    /// Takes jobs from both topics. With `priority`, topic 1 comes first (W5).
+    pub(super) async fn take_selected(&mut self, queue: usize, priority: bool) -> Result<()> {
+        let selector = format!("{},{}", self.topics[1].name, self.pattern());
+        let source = json!({"topics": selector, "priority": priority});
+
+        let topics: &[usize] = if priority && self.was_calm && self.topics[1].must_deliver(queue) {
+            &[1]
+        } else {
+            &[0, 1]
+        };
+        self.take_from(source, topics, queue, 3).await
+    }
+
+    async fn scan(
+        &self,
+        mut reader: Reader,
+        path: &str,
+        topic: usize,
+        partition: usize,
+    ) -> Result<()> {
+        let mut from = json!(0);
+        let expects_more = |reader: &Reader| {
+            let required = reader.required(self, topic);
+            required.iter().any(|position| position.0 == partition)
+        };
+
+        loop {
+            let path = format!("{path}&from={from}&max_records=1000");
+            let page = self.page(&path, expects_more(&reader)).await?;
+            for found in items(&page["records"]) {
+                reader.receive(self, topic, found)?;
+            }
+
+            from = page["next_offset"].clone();
+            if !expects_more(&reader) {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn poll_selector(
+        &self,
+        reader: &mut Reader,
+        query: &str,
+        topics: &[usize],
+    ) -> Result<()> {
+        loop {
+            let mut path = format!("/poll?{query}&timeout_ms=0");
+            if !reader.resume_at.is_empty() {
+                path = format!("{path}&position={}", reader.resume_at);
+            }
+            let page = self.page(&path, reader.expects_more(self, topics)).await?;
+            for found in items(&page["records"]) {
+                reader.receive(self, self.topic_among(topics, found)?, found)?;
+            }
+
+            reader.resume_at = page["position"].as_str().context("no position")?.to_owned();
+            if !reader.expects_more(self, topics) {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Reads one page. If it must have records, waits for them, because a follower learns of a
+    /// commit later than the leader.
+    async fn page(&self, path: &str, has_records: bool) -> Result<Value> {
+        until("the wanted records", async || {
+            let page = self.caller.get(self.via, path).await?;
+            ensure!(
+                !has_records || !items(&page["records"]).is_empty(),
+                "{page}"
+            );
+            Ok(page)
+        })
+        .await
+    }
+
+    async fn stream(&self, reader: &mut Reader, path: &str, topics: &[usize]) -> Result<()> {
+        let stream = self.open_stream(reader, path).await?;
+        self.continue_stream(stream, reader, path, topics).await
+    }
+
+    /// Opens a stream at every broker, and publishes a record that all of them must deliver.
+    pub(super) async fn stream_live(
+        &mut self,
+        topic: usize,
+        sample: Sample,
+        pick: usize,
+    ) -> Result<()> {
+        let mut open = Vec::new();
+        let filters = [Wanted::All, Wanted::Key, Wanted::Header]
+            .into_iter()
+            .cycle();
+        for (via, wanted) in self.caller.cluster.ids().into_iter().zip(filters) {
+            self.via = via;
+            let name = &self.topics[topic].name;
+            let path = format!("/topics/{name}/stream?from=earliest{}", wanted.query());
+            let reader = Reader::new(wanted);
+            open.push((self.open_stream(&reader, &path).await?, reader, path));
+        }
+
+        self.publish(topic, Protocol::Kafka, vec![self.sample(sample)], pick)
+            .await?;
+        for (stream, mut reader, path) in open {
+            self.continue_stream(stream, &mut reader, &path, &[topic])
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn open_stream(&self, reader: &Reader, path: &str) -> Result<EventStream> {
+        let mut next_broker = self.caller.rotation(self.via);
+        until("the stream opens", async || {
+            self.caller
+                .stream(next_broker(), path, &reader.resume_at)
+                .await
+        })
+        .await
+    }
+
+    /// Reads until the reader has all records. After a fault it reconnects, as a browser does.
+    async fn continue_stream(
+        &self,
+        mut stream: EventStream,
+        reader: &mut Reader,
+        path: &str,
+        topics: &[usize],
+    ) -> Result<()> {
+        let mut reconnections = 0;
+        while reader.expects_more(self, topics) {
+            let event = stream.next_of("record", scaled(TIMEOUT)).await;
+            reader.resume_at.clone_from(&stream.last_id);
+            let found = match event {
+                Err(_) if !self.was_calm && reconnections < RECONNECTIONS_MAX => {
+                    reconnections += 1;
+                    stream = self.open_stream(reader, path).await?;
+                    continue;
+                }
+                event => event?.data,
+            };
+
+            let topic = match topics {
+                [only] => *only,
+                _ => self.topic_among(topics, &found)?,
+            };
+            reader.receive(self, topic, &found)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,685 @@
+//! Generates a plan from a seed.
+//!
+//! Each seed enables a few features, settings and faults. With all of them at once, no two would
+//! meet often enough to interact.
+
+use super::choices::{Choices, Choose};
+use super::faults::Fault;
+use super::operation::{Action, Operation, Protocol, Verdict, Victim};
+use super::plan::{Plan, Setup};
+use super::record::Payload;
+use pubsub_tests::simulation::{Failure, FileCall};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+
+const OPERATIONS_MIN: usize = 80;
+/// Each costly operation takes as much real time as all the others together.
+const COSTLY_MAX: usize = 2;
+
+/// Generates a short run of related operations. Independent random steps would rarely reach the
+/// states in which features interact.
+type Phrase = Choose<Vec<Operation>>;
+
+struct Feature {
+    /// How likely a seed is to enable the feature, compared with the others in its list.
+    weight: u32,
+    /// Changes the setup, and adds disruptions.
+    enable: Choose<()>,
+    phrases: &'static [Phrase],
+}
+
+/// What clients do. A seed enables one to three of these.
+const USES: &[Feature] = &[
+    GROUPS,
+    QUEUES,
+    DEAD_LETTERS,
+    SHARE_GROUPS,
+    DEDUPLICATION,
+    DELAYS,
+    TRANSACTIONS,
+    COMPACTION,
+    RETENTION,
+    STREAMS,
+    LARGE_RECORDS,
+    GRANTS,
+];
+/// What operators and machines do meanwhile. A seed enables one to three of these too.
+const CHANGES: &[Feature] = &[
+    TOPICS,
+    RESTARTS,
+    REPLICAS,
+    DRAINS,
+    LOST_VOLUMES,
+    CORRUPTION,
+    SNAPSHOTS,
+    BACKUPS,
+    MIRRORING,
+    KEY_ROTATION,
+    STATUS,
+    LASTING_FAULTS,
+];
+
+const RECORDS: Feature = Feature {
+    weight: 0,
+    enable: |_| {},
+    phrases: &[
+        |c| vec![c.publish(), c.publish()],
+        |c| vec![c.publish(), c.read()],
+        |c| vec![c.publish_one_of(&[Payload::Kilobytes])],
+        |c| {
+            vec![c.with(|c| Action::PublishOnce {
+                sample: c.sample(),
+                pick: c.pick(),
+            })]
+        },
+    ],
+};
+
+const GROUPS: Feature = Feature {
+    weight: 3,
+    enable: |_| {},
+    phrases: &[
+        |c| vec![c.publish(), c.commit(), c.on(Action::Poll)],
+        |c| vec![c.publish(), c.join(), c.on(Action::Lag)],
+        |c| vec![c.join(), c.disruption(), c.on(Action::Lag)],
+        |c| {
+            vec![
+                c.commit(),
+                c.with(|c| Action::DeleteOffset { pick: c.pick() }),
+                c.on(Action::Poll),
+            ]
+        },
+        |c| vec![c.commit(), c.on(Action::DeleteGroup), c.on(Action::Lag)],
+    ],
+};
+
+const QUEUES: Feature = Feature {
+    weight: 4,
+    enable: |_| {},
+    phrases: &[
+        |c| vec![c.publish(), c.take(), c.any_ack(), c.any_ack()],
+        |c| {
+            vec![
+                c.publish(),
+                c.take(),
+                c.disruption(),
+                c.any_ack(),
+                c.ack_expired(),
+            ]
+        },
+        |c| {
+            vec![
+                c.publish(),
+                c.take(),
+                c.ack(Verdict::Snooze),
+                c.on(Action::Lag),
+            ]
+        },
+        |c| vec![c.take(), c.reset(), c.take(), c.ack_expired()],
+        |c| {
+            vec![
+                c.publish(),
+                c.on(Action::Pause { queue: c.queue }),
+                c.take(),
+            ]
+        },
+        |c| vec![c.on(Action::Pace { queue: c.queue }), c.take()],
+        |c| {
+            vec![c.with(|c| Action::TakeSelected {
+                queue: c.queue,
+                priority: c.rng.random(),
+            })]
+        },
+        |c| {
+            vec![
+                c.with(|c| Action::Cancel {
+                    queue: c.queue,
+                    pick: c.pick(),
+                }),
+                c.on(Action::FindJobs { queue: c.queue }),
+            ]
+        },
+    ],
+};
+
+const DEAD_LETTERS: Feature = Feature {
+    weight: 3,
+    enable: |_| {},
+    phrases: &[
+        |c| {
+            vec![
+                c.take(),
+                c.ack(Verdict::Retry),
+                c.take(),
+                c.ack(Verdict::Retry),
+            ]
+        },
+        |c| vec![c.publish(), c.take(), c.ack(Verdict::Dead), c.republish()],
+        |c| {
+            vec![
+                c.publish(),
+                c.take(),
+                c.ack(Verdict::Dead),
+                c.redrive(),
+                c.take(),
+            ]
+        },
+        |c| {
+            vec![
+                c.take(),
+                c.ack(Verdict::Dead),
+                c.redrive(),
+                c.disruption(),
+                c.redrive(),
+            ]
+        },
+        |c| {
+            vec![
+                c.take(),
+                c.ack(Verdict::Dead),
+                c.on(Action::Discard { queue: c.queue }),
+            ]
+        },
+    ],
+};
+
+const SHARE_GROUPS: Feature = Feature {
+    weight: 2,
+    enable: |_| {},
+    phrases: &[
+        |c| vec![c.publish(), c.share()],
+        |c| vec![c.take(), c.any_ack(), c.share()],
+        |c| {
+            vec![
+                c.with(|c| Action::ReplayShare {
+                    queue: c.queue,
+                    deletes: c.rng.random(),
+                }),
+                c.share(),
+            ]
+        },
+    ],
+};
+
+const DEDUPLICATION: Feature = Feature {
+    weight: 2,
+    enable: |_| {},
+    phrases: &[
+        |c| {
+            vec![
+                c.publish_keyed(),
+                c.publish_keyed(),
+                c.disruption(),
+                c.on(Action::RepeatKeyed),
+            ]
+        },
+        |c| vec![c.publish_keyed(), c.on(Action::CancelDelayed)],
+    ],
+};
+
+const DELAYS: Feature = Feature {
+    weight: 2,
+    enable: |_| {},
+    phrases: &[
+        |c| vec![c.delay(20)],
+        |c| vec![c.delay(1_000), c.disruption()],
+        |c| vec![c.on(Action::CancelAllDelayed), c.publish_keyed()],
+    ],
+};
+
+const TRANSACTIONS: Feature = Feature {
+    weight: 5,
+    enable: |_| {},
+    phrases: &[
+        |c| vec![c.transact()],
+        |c| vec![c.transact(), c.transact(), c.end(), c.read()],
+        |c| {
+            vec![
+                c.transact(),
+                c.publish(),
+                c.on(Action::Poll),
+                c.on(Action::Lag),
+                c.end(),
+            ]
+        },
+        |c| vec![c.transact(), c.disruption(), c.read(), c.end()],
+    ],
+};
+
+const COMPACTION: Feature = Feature {
+    weight: 10,
+    enable: |c| {
+        c.setup.tombstone_ms = c.rng.random_ratio(5, 6).then_some(500);
+        c.setup.compaction_lag_ms = c.rng.random_ratio(1, 4).then_some(1_000);
+        if c.rng.random_ratio(3, 4) {
+            c.opening = vec![
+                c.set_all_keys(),
+                c.change_keys(),
+                c.on(Action::Compact(None)),
+            ];
+        }
+    },
+    phrases: &[
+        |c| {
+            vec![
+                c.with(|c| Action::Compact(Some(c.version()))),
+                c.on(Action::LookUp),
+                c.end(),
+            ]
+        },
+        |c| {
+            (0..3)
+                .flat_map(|_| [c.change_keys(), c.change_keys(), c.wait()])
+                .collect()
+        },
+        |c| vec![c.disruption(), c.change_keys(), c.change_keys(), c.wait()],
+    ],
+};
+
+const RETENTION: Feature = Feature {
+    weight: 3,
+    enable: |_| {},
+    phrases: &[
+        |c| vec![c.on(Action::Trim)],
+        |c| vec![c.publish(), c.purge(), c.disruption()],
+        |c| vec![c.publish(), c.take(), c.purge(), c.take()],
+        |c| {
+            vec![
+                c.take(),
+                c.ack(Verdict::Done),
+                c.on(Action::TrimFinished { queue: c.queue }),
+            ]
+        },
+    ],
+};
+
+const STREAMS: Feature = Feature {
+    weight: 2,
+    enable: |_| {},
+    phrases: &[
+        |c| vec![c.publish(), c.on(Action::FollowSelector)],
+        |c| vec![c.on(Action::ReadFiltered)],
+        |c| {
+            vec![c.with(|c| Action::StreamLive {
+                sample: c.sample(),
+                pick: c.pick(),
+            })]
+        },
+    ],
+};
+
+const LARGE_RECORDS: Feature = Feature {
+    weight: 1,
+    enable: |_| {},
+    phrases: &[
+        |c| vec![c.publish_one_of(Payload::LARGE), c.take(), c.any_ack()],
+        |c| vec![c.configure(false), c.publish_one_of(&[Payload::Huge])],
+        |c| {
+            vec![
+                c.configure(true),
+                c.publish_one_of(&[Payload::Huge]),
+                c.take(),
+                c.any_ack(),
+            ]
+        },
+    ],
+};
+
+const GRANTS: Feature = Feature {
+    weight: 2,
+    enable: |c| c.setup.is_authenticated = true,
+    phrases: &[
+        |c| vec![c.on(Action::Grant(true)), c.disruption()],
+        |c| vec![c.on(Action::Grant(false)), c.publish()],
+    ],
+};
+
+const TOPICS: Feature = Feature {
+    weight: 3,
+    enable: |c| c.disruptions.push(Choices::recreate),
+    phrases: &[
+        |c| {
+            vec![c.with(|c| Action::AddPartition {
+                protocol: c.protocol(),
+            })]
+        },
+        |c| vec![c.configure(false)],
+        |c| {
+            vec![c.with(|c| Action::ExceedQuota {
+                protocol: c.protocol(),
+                grows: c.rng.random(),
+            })]
+        },
+        |c| vec![c.recreate(), c.publish()],
+    ],
+};
+
+const RESTARTS: Feature = Feature {
+    weight: 3,
+    enable: |c| c.disruptions.push(Choices::restart),
+    phrases: &[
+        |c| vec![c.restart()],
+        |c| {
+            vec![c.with(|c| Action::Disturb {
+                fault: start_error(c),
+                victim: Victim::Via,
+                after_ms: 0,
+                lasts_ms: 500,
+            })]
+        },
+    ],
+};
+
+const REPLICAS: Feature = Feature {
+    weight: 8,
+    enable: |c| {
+        c.disruptions
+            .extend([Choices::set_replication_factor, Choices::elect])
+    },
+    phrases: &[
+        |c| vec![c.set_replication_factor(), c.on(Action::ReadReplicas)],
+        |c| {
+            vec![
+                c.on(Action::ToggleReplica),
+                c.on(Action::Elect(Protocol::Kafka)),
+            ]
+        },
+        |c| {
+            vec![
+                c.with(|c| Action::Move {
+                    protocol: c.protocol(),
+                    pick: c.pick(),
+                }),
+                c.elect(),
+                c.on(Action::CancelMoves),
+            ]
+        },
+        |c| c.replace_replica(Choices::disruption),
+        |c| {
+            [
+                c.replace_replica(Choices::elect),
+                c.replace_replica(Choices::elect),
+            ]
+            .concat()
+        },
+    ],
+};
+
+const DRAINS: Feature = Feature {
+    weight: 1,
+    enable: |c| c.setup.brokers = 5,
+    phrases: &[
+        |c| vec![c.on(Action::Drain(true)), c.disruption()],
+        |c| vec![c.on(Action::Drain(false))],
+        |c| vec![c.with(|c| Action::Rebalance(c.rng.random())), c.wait()],
+    ],
+};
+
+const LOST_VOLUMES: Feature = Feature {
+    weight: 4,
+    enable: |_| {},
+    phrases: &[|c| {
+        let meanwhile = c.one_of(&[Choices::disruption, Choices::elect]);
+        vec![
+            c.on(Action::ReplaceVolume),
+            meanwhile(c),
+            c.on(Action::ReadReplicas),
+        ]
+    }],
+};
+
+const CORRUPTION: Feature = Feature {
+    weight: 2,
+    enable: |c| c.setup.scrubs_often = c.rng.random(),
+    phrases: &[|c| {
+        vec![
+            c.with(|c| Action::FlipBit {
+                pick: c.rng.random_range(0..1 << 24),
+            }),
+            c.disruption(),
+        ]
+    }],
+};
+
+const SNAPSHOTS: Feature = Feature {
+    weight: 3,
+    // A rollback matters most to whoever remembers what came after the snapshot.
+    enable: |c| c.setup.has_standby |= c.rng.random_ratio(2, 3),
+    phrases: &[
+        |c| vec![c.on(Action::Snapshot)],
+        |c| {
+            let worker = c.one_of(&[
+                &Action::StopMirror,
+                &Action::StopMirror,
+                &Action::StartMirror,
+            ]);
+            vec![
+                c.on(Action::AwaitMirror),
+                c.on(worker.clone()),
+                c.on(Action::RollBack),
+            ]
+        },
+    ],
+};
+
+const BACKUPS: Feature = Feature {
+    weight: 3,
+    enable: |c| c.disruptions.push(|c| c.on(Action::BackUpAndRestore)),
+    phrases: &[|c| vec![c.on(Action::BackUpAndRestore)]],
+};
+
+const MIRRORING: Feature = Feature {
+    weight: 3,
+    enable: |c| c.setup.has_standby = true,
+    phrases: &[
+        |c| vec![c.on(Action::StartMirror), c.on(Action::AwaitMirror)],
+        |c| vec![c.on(Action::AwaitMirror), c.on(Action::StopMirror)],
+    ],
+};
+
+const KEY_ROTATION: Feature = Feature {
+    weight: 1,
+    enable: |_| {},
+    phrases: &[|c| vec![c.on(Action::RotateKey), c.publish()]],
+};
+
+const STATUS: Feature = Feature {
+    weight: 1,
+    enable: |_| {},
+    phrases: &[|c| vec![c.on(Action::Inspect)]],
+};
+
+const LASTING_FAULTS: Feature = Feature {
+    weight: 4,
+    enable: |_| {},
+    phrases: &[|c| {
+        let fault = match c.rng.random_ratio(1, 10) {
+            true => Fault::PowerLoss,
+            false => c.one_of(PARTIAL_FAULTS)(c),
+        };
+        let uses_all = c.rng.random_ratio(1, 3);
+        vec![c.on(Action::Endure { fault, uses_all })]
+    }],
+};
+
+/// A seed enables up to three faults of this list and the next.
+const SUDDEN_FAULTS: &[Choose<Fault>] = &[
+    |_| Fault::Kill,
+    |_| Fault::PowerLoss,
+    |_| Fault::Blackout,
+    |_| Fault::KillDiscovery,
+    start_error,
+    |c| Fault::ClockJump {
+        ms: c.one_of(&[-7_200_000, -10_000, 10_000, 7_200_000]),
+    },
+];
+
+/// A broker keeps running with these, but cannot do all of its work.
+const PARTIAL_FAULTS: &[Choose<Fault>] = &[
+    |_| Fault::Pause,
+    |_| Fault::CutOff,
+    |_| Fault::CutLink,
+    |_| Fault::DropLargePackets,
+    |c| Fault::SlowLinks {
+        ms: c.one_of(&[20, 500]),
+    },
+    |c| Fault::SlowDisk {
+        ms: c.one_of(&[20, 500, 3_600_000]),
+    },
+    |c| Fault::FullDisk {
+        free_bytes: c.one_of(&[0, 20_000, 32 << 20]),
+    },
+    |c| Fault::IoErrors {
+        failure: Failure {
+            call: c.one_of(FILE_CALLS),
+            skip: c.magnitude(4),
+            count: c.one_of(&[1, u32::MAX]),
+        },
+        restarts: c.rng.random_ratio(1, 4),
+    },
+];
+
+const FILE_CALLS: &[FileCall] = &[
+    FileCall::Open,
+    FileCall::Read,
+    FileCall::Read,
+    FileCall::Write,
+    FileCall::Sync,
+    FileCall::Rename,
+];
+
+/// Restarts a broker, and fails one call of its start. Most of those are reads.
+fn start_error(c: &mut Choices) -> Fault {
+    let call = c.one_of(FILE_CALLS);
+    let skip = c.magnitude(if call == FileCall::Read { 10 } else { 5 });
+    Fault::IoErrors {
+        failure: Failure {
+            call,
+            skip,
+            count: 1,
+        },
+        restarts: true,
+    }
+}
+
+pub(crate) fn plan(seed: u64) -> Plan {
+    let mut c = choices(seed);
+    c.setup = Setup {
+        brokers: c.one_of(&[1, 3, 3, 3, 3, 3, 3, 5]),
+        worker_threads: c.one_of(&[1, 1, 2]),
+        segment_bytes: c.one_of(&[4_096, 16_384, 16_384, 32_768, 1 << 20, 64 << 20]),
+        is_encrypted: c.rng.random_ratio(1, 4),
+        is_balanced: c.rng.random(),
+        splits_packets: c.rng.random_ratio(1, 4),
+        has_concurrent_clients: c.rng.random_ratio(1, 8),
+        ..c.setup
+    };
+
+    let mut uses = enable_some(&mut c, USES);
+    uses.push(&RECORDS);
+    let changes = enable_some(&mut c, CHANGES);
+    let fault_count = c.rng.random_range(0..=3);
+    let faults = [SUDDEN_FAULTS, PARTIAL_FAULTS].concat();
+    c.faults = faults.sample(&mut c.rng, fault_count).copied().collect();
+    if fault_count > 0 {
+        c.disruptions.push(Choices::disturb);
+    }
+
+    // The concurrent clients have no token. A mirror that lags may miss short-lived tombstones.
+    c.setup.has_concurrent_clients &= !c.setup.is_authenticated;
+    c.setup.tombstone_ms.take_if(|_| c.setup.has_standby);
+
+    let mut operations = std::mem::take(&mut c.opening);
+    while operations.len() < OPERATIONS_MIN {
+        // Most operations act on the same state, so that they interact.
+        (c.topic, c.queue) = (c.one_of(&[0, 0, 0, 1]), c.one_of(&[0, 0, 1]));
+        let features = c.one_of(&[&uses, &uses, &changes]);
+        let feature = c.one_of(features);
+        operations.extend(c.one_of(feature.phrases)(&mut c));
+    }
+
+    // Keep the last costly operations, which meet the most state.
+    let mut costly = operations.iter().filter(|it| is_costly(&it.action)).count();
+    operations.retain(|it| {
+        let is_excess = costly > COSTLY_MAX && is_costly(&it.action);
+        costly -= usize::from(is_excess);
+        !is_excess
+    });
+
+    for _ in 0..2 * fault_count {
+        let at = c.rng.random_range(0..operations.len());
+        c.topic = operations[at].topic;
+        operations.insert(at, c.disturb());
+    }
+    Plan {
+        setup: c.setup,
+        operations,
+    }
+}
+
+/// Returns plans that together send every kind of request. None restarts a broker, because its
+/// metrics show what it has served.
+pub(crate) fn tours() -> Vec<Plan> {
+    let tours: [&[Feature]; 3] = [
+        &[
+            GROUPS,
+            TRANSACTIONS,
+            DELAYS,
+            DEDUPLICATION,
+            BACKUPS,
+            RETENTION,
+            TOPICS,
+        ],
+        &[SHARE_GROUPS, QUEUES, DEAD_LETTERS, GRANTS, MIRRORING],
+        &[RECORDS, REPLICAS, DRAINS],
+    ];
+    let tour = |features: &[Feature]| {
+        let mut c = choices(0);
+        c.setup.brokers = 1;
+        features.iter().for_each(|it| (it.enable)(&mut c));
+        c.disruptions = vec![Choices::read];
+
+        // Several rounds reach each protocol and variant.
+        let phrases = features.iter().flat_map(|it| it.phrases.repeat(6));
+        let operations = phrases.flat_map(|phrase| phrase(&mut c)).collect();
+        Plan {
+            setup: c.setup,
+            operations,
+        }
+    };
+    tours.map(tour).into()
+}
+
+fn is_costly(action: &Action) -> bool {
+    if let Action::Publish { samples, .. } = action {
+        return matches!(
+            samples[0].1,
+            Payload::ManyZeros | Payload::MaximumSize | Payload::Huge
+        );
+    }
+    matches!(action, Action::ReplaceVolume | Action::Endure { .. })
+}
+
+fn choices(seed: u64) -> Choices {
+    Choices {
+        rng: StdRng::seed_from_u64(seed),
+        setup: Setup {
+            seed,
+            ..Setup::default()
+        },
+        faults: Vec::new(),
+        disruptions: Vec::new(),
+        opening: Vec::new(),
+        topic: 0,
+        queue: 0,
+    }
+}
+
+fn enable_some(c: &mut Choices, all: &'static [Feature]) -> Vec<&'static Feature> {
+    let count = c.rng.random_range(1..=3);
+    let chosen = all.sample_weighted(&mut c.rng, count, |feature| feature.weight);
+    let chosen: Vec<_> = chosen.expect("the weights are positive").collect();
+    chosen.iter().for_each(|feature| (feature.enable)(c));
+    chosen
+}
