@@ -8,8 +8,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 target=${CARGO_TARGET_DIR:-$PWD/target}
 
-modes=${SEED:+1}${PLAN:+1}
-[ -z "${SEEDS:-}${MINUTES:-}${FIRST:-}" ] || modes+=1
+modes=${SEED:+x}${PLAN:+x}
+[ -z "${SEEDS:-}${MINUTES:-}${FIRST:-}" ] || modes+=x
 if [ ${#modes} -gt 1 ] || [[ -n ${FIRST:-} && -z ${SEEDS:-}${MINUTES:-} ]]; then
     printf 'simulate: choose one of SEED, PLAN, and a search with SEEDS or MINUTES\n' >&2
     exit 2
