@@ -68,6 +68,12 @@ create() {
     kind create cluster -q --name "$cluster" --config "$kind_directory/cluster.yaml" --image "$1" --wait 180s >&2 2>&1
 }
 
+# Tests reach the brokers through NodePorts of the control plane. By default, it remembers an unanswered connection for two
+# minutes, and sends a later one from the same client port to the same pod, even if that pod is gone.
+forget_unanswered_connections() {
+    docker exec "$cluster-control-plane" sh -c 'echo 1 >/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_syn_sent'
+}
+
 settled() {
     kubectl wait --for=condition=Ready node --all --timeout=180s >/dev/null
     kubectl -n kube-system wait --for=condition=Ready pod --all --timeout=180s >/dev/null
@@ -89,6 +95,7 @@ up() {
         [ "${PUBSUB_KIND_HERMETIC:-1}" != 1 ] || as_root iptables -w -Z DOCKER-USER
         step "create cluster" create "$node_image"
     fi
+    step "connection tracking" forget_unanswered_connections
     step "nodes, DNS and storage" settled
     printf 'export KUBECONFIG=%s\n' "$kubeconfig"
 }

@@ -55,6 +55,7 @@ async fn release() -> Held<'static> {
     let mut place = RELEASE.lock().await;
     // Start all Kubernetes nodes, because an earlier test may have failed while a node was stopped.
     node::start_all().await;
+    node::forget_connections().await;
     if place.is_none() {
         forget(OTHER_NAMESPACE).await;
         forget(NAMESPACE).await;

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 /// How long the cluster may take to detect that a node is down or up again.
 const NOTICE_DEADLINE: Duration = Duration::from_secs(120);
+const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 
 /// Returns the address of the control plane node, which is never stopped.
 ///
 /// # Errors
 /// When the API server reports no address.
 pub async fn control_plane_address() -> anyhow::Result<String> {
-    let selector = "node-role.kubernetes.io/control-plane";
-    let nodes = kubectl(["get", "nodes", "-l", selector, "-o", "json"])
+    let nodes = kubectl(["get", "nodes", "-l", CONTROL_PLANE, "-o", "json"])
         .json()
         .await?;
     let addresses = nodes["items"][0]["status"]["addresses"]
@@ -28,6 +28,26 @@ pub async fn control_plane_address() -> anyhow::Result<String> {
     address
         .map(str::to_owned)
         .with_context(|| format!("no address in {addresses:?}"))
+}
+
+/// Makes the control plane forget the connections that it has routed to brokers. One that a lost
+/// pod never closed would send a new connection from the same client port to that pod.
+///
+/// # Panics
+/// When the node can't be reached.
+pub async fn forget_connections() {
+    let name = "-o=jsonpath={.items[0].metadata.name}";
+    let node = kubectl(["get", "nodes", "-l", CONTROL_PLANE, name])
+        .run()
+        .await
+        .expect("there is a control plane");
+
+    // `conntrack` exits with 1 if there is nothing to delete.
+    let delete = "conntrack -D -p tcp --reply-port-src 8080 || [ $? = 1 ]";
+    Call::of("docker", ["exec", &node, "sh", "-c", delete])
+        .run()
+        .await
+        .expect("the connections can be deleted");
 }
 
 /// Kills a node's container, to simulate a power failure.

@@ -36,14 +36,7 @@ async fn what_changed_while_the_operator_was_down_is_done_when_it_is_back() {
     namespace
         .wait_gone(&going.object(), Duration::from_secs(60))
         .await;
-    // Retry the request, because a NodePort may refuse a connection even if the broker is healthy.
-    // The retries cannot hide a broker crash, because the restart count is checked below.
-    assert!(
-        !eventually("a broker responds", OPERATOR_DEADLINE, async || release
-            .has_topic(&goes)
-            .await)
-        .await
-    );
+    assert!(!release.has_topic(&goes).await.unwrap());
     assert_eq!(
         broker_restarts(namespace).await,
         restarts,
