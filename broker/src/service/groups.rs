@@ -259,7 +259,7 @@ pub(super) async fn check_end(
             return Ok(());
         }
     }
-    let end = service.end_of(topic, tp).await?;
+    let end = service.end_of(topic, tp, |end| offset < end).await?;
     if offset < end {
         return Ok(());
     }

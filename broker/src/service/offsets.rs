@@ -215,29 +215,40 @@ impl Service {
         }
     }
 
-    /// Returns the leader's log end offset. If the leader does not respond, returns the high
-    /// watermark of an in-sync replica instead.
+    /// Returns the end of a partition's log, for a caller that needs an end for which `suffices`
+    /// holds. Any in-sync replica can prove that there is one. Only a confirmed leader can prove
+    /// that there is none, because another replica may not know of the newest records.
     ///
     /// # Errors
     /// See [`Service::find_offset`].
-    pub(crate) async fn end_of(&self, topic: &Topic, tp: TopicPartition) -> ServiceResult<Offset> {
-        let leader = self
-            .image()
-            .await?
-            .partition(tp)
-            .and_then(|entry| entry.leader);
+    pub(crate) async fn end_of(
+        &self,
+        topic: &Topic,
+        tp: TopicPartition,
+        suffices: impl FnOnce(Offset) -> bool,
+    ) -> ServiceResult<Offset> {
         let reading = Reading {
-            prefer: leader,
+            prefer: self.leader(tp),
             newest: false,
             ..Reading::of(self, topic, &SYSTEM)
         };
         let cursor = Cursor::new(tp, Offset::MAX);
         let page = reading.page(cursor, Instant::now()).await?;
-        Ok(if Some(page.replica) == leader {
+        let end = if Some(page.replica) == reading.prefer {
             page.log_end
         } else {
             page.high_watermark
-        })
+        };
+        if suffices(end) {
+            return Ok(end);
+        }
+
+        // An exact read past the end goes to the leader, which confirms its leadership.
+        let confirmed = Reading {
+            exact: true,
+            ..reading
+        };
+        Ok(confirmed.page(cursor, Instant::now()).await?.log_end)
     }
 
     /// Returns the log start of this broker's replica of a partition, if it has one.

@@ -300,7 +300,9 @@ async fn check_start(
             partition,
         };
 
-        let end = service.end_of(topic, at).await?;
+        let end = service
+            .end_of(topic, at, |end| !is_beyond(offset, end))
+            .await?;
         if is_beyond(offset, end) {
             return Err(beyond(&topic.name, partition, offset, end));
         }

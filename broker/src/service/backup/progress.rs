@@ -200,8 +200,9 @@ pub(crate) async fn import(
         service.allow_selectors().await?;
     }
     let partition = topic.partition(progress.partition)?;
-    let end = service.end_of(&topic, partition).await?;
-    if progress.clone().before(end) != progress {
+    let fits = |end: u64| progress.clone().before(end) == progress;
+    let end = service.end_of(&topic, partition, fits).await?;
+    if !fits(end) {
         let detail = format!(
             "the consumer offsets to import are past the end of partition {} of topic {name}, which ends at \
              offset {end}: import the partition's records first",

@@ -158,7 +158,7 @@ async fn next_offset(
     let next = service.find_offset(topic, tp.partition, start).await?;
     debug_assert_eq!(behind(last_finished(next)), next);
     if let Start::Offset(offset) = start {
-        let end = service.end_of(topic, tp).await?;
+        let end = service.end_of(topic, tp, |end| offset <= end).await?;
         if offset > end {
             let name = &topic.name;
             let detail = format!(

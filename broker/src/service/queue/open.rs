@@ -5,7 +5,7 @@ use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::coordinator::{audited, coordinator_deadline};
 use crate::service::error::{ServiceError, ServiceResult, past_the_end};
-use crate::service::fetch::{Cursor, Reading};
+use crate::service::fetch::{Cursor, Reading, nobody};
 use crate::service::memory::Lease;
 use crate::service::page::Page;
 use crate::service::topics::Topic;
@@ -113,7 +113,7 @@ pub(crate) async fn find(
     };
     let cursor = Cursor::new(place, id.offset);
     let (page, _, lease) = reading.leased_page(cursor, Instant::now()).await?;
-    require_published(&topic, id, page.readable_end)?;
+    require_published(service, &topic, id, page.readable_end).await?;
 
     // Without a record, charge for an empty one, so that such lookups are rate-limited too.
     let content_bytes = record_at(&page, id.offset).map(|record| {
@@ -139,10 +139,26 @@ pub(crate) async fn find(
 }
 
 /// Fails unless the job's offset is before `end`, the end of its partition's committed records.
-fn require_published(topic: &Topic, job: JobId, end: Offset) -> ServiceResult<()> {
+async fn require_published(
+    service: &Service,
+    topic: &Topic,
+    job: JobId,
+    end: Offset,
+) -> ServiceResult<()> {
     if job.offset < end {
         return Ok(());
     }
+
+    // `end` may come from a follower that does not know of the newest commit.
+    let at = topic.partition(job.partition)?;
+    let ends = service.broker.ends().of_leaders([at].into()).await;
+    if ends
+        .get(&at)
+        .is_none_or(|it| job.offset < it.high_watermark)
+    {
+        return Err(nobody(job.partition));
+    }
+
     let state = match end {
         0 => "is empty".to_owned(),
         _ => format!("ends before offset {end}"),
@@ -258,8 +274,8 @@ async fn check_offsets(service: &Service, topic: &Topic, jobs: &[JobId]) -> Serv
         .map(|partition| service.find_offset(topic, *partition, Start::Latest))
         .collect();
     let ends = try_join_all(ends).await?;
-    newest
-        .into_values()
-        .zip(ends)
-        .try_for_each(|(job, end)| require_published(topic, job, end))
+    for (job, end) in newest.into_values().zip(ends) {
+        require_published(service, topic, job, end).await?;
+    }
+    Ok(())
 }

@@ -92,7 +92,8 @@ impl Follower {
             // Clamp to the log end. An offset committed past the end would make the reader miss
             // future records.
             Start::Offset(offset) if self.wanted.commits != Commits::Never => {
-                let end = self.service.end_of(topic, topic.partition(partition)?);
+                let at = topic.partition(partition)?;
+                let end = self.service.end_of(topic, at, |end| offset <= end);
                 end.await?.min(offset)
             }
             start => self.service.find_offset(topic, partition, start).await?,
