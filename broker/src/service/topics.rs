@@ -129,10 +129,13 @@ impl Service {
     ) -> Option<Arc<Image>> {
         let mut images = self.broker.images();
         let found = images.wait_for(|image| image.as_deref().is_some_and(&fits));
-        match tokio::time::timeout_at(until, found).await {
-            Ok(Ok(image)) => image.clone(),
-            Ok(Err(_)) | Err(_) => None,
+        if let Ok(Ok(image)) = tokio::time::timeout_at(until, found).await {
+            return image.clone();
         }
+
+        // The wait ends at once if the control task has failed, but callers use it as a pause.
+        tokio::time::sleep_until(until).await;
+        None
     }
 
     /// Returns a topic by name. If this broker does not know the name, it checks with the
