@@ -13,8 +13,8 @@ use crate::service::topics::Topic;
 use pubsub_core::access::{Action, What};
 use pubsub_core::backup::ImportError;
 use pubsub_core::feature::Feature;
-use pubsub_core::ids::{BrokerId, TopicId, TopicName, TopicPartition};
-use pubsub_core::partition::ReplicaView;
+use pubsub_core::ids::{BrokerId, Offset, TopicId, TopicName, TopicPartition};
+use pubsub_core::partition::{ReplicaView, Role};
 use pubsub_core::peer::Change;
 use pubsub_core::wire::error::ProblemCode;
 use std::time::Duration;
@@ -148,16 +148,47 @@ fn local_view(service: &Service, partition: TopicPartition) -> ServiceResult<Rep
     })
 }
 
-/// Like [`local_view`], but first waits until all acknowledged records are readable.
-///
-/// The wait has a timeout. If a partition has too few replicas, its newest records may never become
-/// readable, but the partition must still be exported.
+/// Like [`local_view`], but first waits until all acknowledged records are readable. Fails
+/// otherwise, because a backup that lacks them would look complete.
 async fn settled_view(service: &Service, partition: TopicPartition) -> ServiceResult<ReplicaView> {
+    let acked_end = acked_end(service, partition)
+        .await
+        .ok_or_else(|| no_leader().partition(partition.partition))?;
     if let Some(mut view) = service.broker.view(partition) {
-        let acked_end = view.borrow().acked_end;
         let settled = view.wait_for(|view| view.high_watermark >= acked_end);
-        // After a timeout, the current state is used anyway.
+        // The check below covers a timeout.
         let _ = tokio::time::timeout(NEW_LEADER_WAIT, settled).await;
     }
-    local_view(service, partition)
+
+    let view = local_view(service, partition)?;
+    if view.high_watermark < acked_end {
+        let detail = "the partition's newest records may have been acknowledged, but cannot be read \
+            until enough in-sync replicas have confirmed them; try again";
+        return Err(unavailable(detail).partition(partition.partition));
+    }
+    Ok(view)
+}
+
+/// Returns the offset below which records may have been acknowledged. Only a replica that already
+/// and still leads knows it.
+async fn acked_end(service: &Service, partition: TopicPartition) -> Option<Offset> {
+    let broker = &service.broker;
+    let image = broker.image()?;
+    let entry = image.partition(partition)?;
+    let leader = entry.leader?;
+    if leader != service.id {
+        let found = broker.ends().at_leader(leader, partition).await?;
+        return Some(found.ends.acked_end);
+    }
+    let view = broker
+        .online_view(partition)
+        .filter(|view| view.role == Role::Leader)?;
+
+    // A confirmation needs the whole ISR, but a cluster that has lost brokers needs a backup most.
+    let is_survivor = entry.isr.iter().any(|id| !image.is_alive(*id))
+        || (service.is_stale(partition) && !service.is_excluded());
+    if !is_survivor && !broker.leads(partition, view.leader_epoch).await {
+        return None;
+    }
+    Some(view.acked_end)
 }
