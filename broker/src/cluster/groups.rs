@@ -12,10 +12,12 @@ pub(crate) use task::{Decided, Jobs, task};
 pub(crate) use topic::coordinator;
 
 use crate::cluster::control::ControlHandle;
+use crate::cluster::watermarks::Ends;
 use crate::peer::link::{LinkError, Links};
 use bytes::Bytes;
 use dead_letters::Written;
 use futures::future::{join_all, try_join_all};
+use pubsub_core::control::image::Image;
 use pubsub_core::group::coordinator::{Groups, Input, Places, partition_of};
 use pubsub_core::group::requests::Request;
 use pubsub_core::group::{GroupDescription, GroupError, GroupReply, GroupRequest, Listed, Reader};
@@ -24,10 +26,11 @@ use pubsub_core::peer::link::Kind;
 use pubsub_core::pool::Pool;
 use pubsub_core::quota::GroupCounts;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
-use topic::{groups_topic, led_by};
+use topic::{groups_topic, leader_epochs, led_by};
 
 type Answer = Result<GroupReply, GroupError>;
 /// The groups of each partition of `__groups`.
@@ -72,6 +75,7 @@ pub(crate) struct GroupsHandle {
     inbox: mpsc::Sender<ToGroups>,
     control: ControlHandle,
     questions: Links,
+    ends: Ends,
 }
 
 impl GroupsHandle {
@@ -155,24 +159,54 @@ impl GroupsHandle {
             .unwrap_or_default()
     }
 
-    async fn list_here(&self, request: &GroupRequest) -> Answer {
-        listed(
-            request,
-            self.coordinated()
-                .into_iter()
-                .map(|partition| self.ask_here(partition, request.clone())),
-        )
-        .await
+    fn image(&self) -> Result<Arc<Image>, GroupError> {
+        let image = self.control.images.borrow().clone();
+        image.ok_or(GroupError::Unavailable)
     }
 
+    async fn list_here(&self, request: &GroupRequest) -> Answer {
+        // A replica learns of a new leader after the image does, and `list` relies on the replica.
+        let all = Vec::from_iter(leader_epochs(&*self.image()?).into_keys());
+        let led = self.ends.led_here(&all);
+        let mut partitions = self.coordinated();
+        partitions.extend(led.iter().map(|it| it.ends.partition.partition));
+
+        let lists = partitions
+            .into_iter()
+            .map(|partition| self.ask_here(partition, request.clone()));
+        listed(request, lists).await
+    }
+
+    /// Sends a request to every coordinator. A broker responds for the partitions that it believes
+    /// to lead, so a list is complete only if no leadership has changed meanwhile.
     async fn list(&self, request: &GroupRequest) -> Answer {
-        let image = self
-            .control
-            .images
-            .borrow()
-            .clone()
-            .ok_or(GroupError::Unavailable)?;
-        let Some((_, topic)) = groups_topic(&image) else {
+        let image = self.image()?;
+        if let GroupRequest::Purged { .. } = request {
+            return self.ask_leaders(&image, request).await;
+        }
+
+        self.confirm_leaders(&image).await?;
+        let list = self.ask_leaders(&image, request).await?;
+        self.confirm_leaders(&image).await?;
+        Ok(list)
+    }
+
+    /// Fails unless every partition of `__groups` is led in the epoch that `image` has.
+    async fn confirm_leaders(&self, image: &Image) -> Result<(), GroupError> {
+        let expected = leader_epochs(image);
+        let found = self
+            .ends
+            .of_leaders(expected.keys().copied().collect())
+            .await;
+        let found = found.into_iter().map(|(at, ends)| (at, ends.leader_epoch));
+        match found.eq(expected) {
+            true => Ok(()),
+            false => Err(GroupError::Unavailable),
+        }
+    }
+
+    async fn ask_leaders(&self, image: &Image, request: &GroupRequest) -> Answer {
+        let Some((_, topic)) = groups_topic(image) else {
             return self.list_here(request).await;
         };
         let leaders: BTreeSet<_> = topic

@@ -739,3 +739,30 @@ async fn a_group_that_nobody_reads_for_begins_where_it_is_told_to() {
     cluster.start_broker(coordinator);
     cluster.wait_broker_ready(coordinator).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_list_of_groups_is_complete_while_a_coordinator_restarts() {
+    const GROUPS: usize = 20;
+    let _alone = alone().await;
+    let cluster = std::sync::Arc::new(Cluster::ready(Settings::default()).await);
+    let topic = Topic::create(&cluster, 1, "listed", "rf=3&wait=ready").await;
+    topic.publish(1, "a record").await;
+    let http = Http::new();
+    for group in 0..GROUPS {
+        let commit = json!({"topic": topic.name, "group_id": format!("g{group}"), "partition": 0, "offset": 0});
+        let url = format!("{}/commit", cluster.url(1));
+        let response = http.send("POST", &url, Content::json(commit.to_string()));
+        response.await.unwrap().expect(200);
+    }
+
+    // Broker 3 is the controller, so it has no metadata until an election has ended.
+    cluster.restart(3);
+    let listed = eventually("the groups are listed", TAKEN_OVER, async || {
+        let response = http.get(&format!("{}/groups", cluster.url(1))).await?;
+        ensure!(response.status == 200, "{response}");
+        Ok(response.json())
+    })
+    .await;
+
+    assert_eq!(listed["groups"].as_array().unwrap().len(), GROUPS);
+}

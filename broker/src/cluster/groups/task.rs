@@ -8,6 +8,7 @@ use super::{Answer, GroupsHandle, ONE_TRY, Pools, ToGroups, refuse};
 use crate::cluster::DependencyEnded;
 use crate::cluster::control::ControlHandle;
 use crate::cluster::replicas::{OnlyIf, ReplicasHandle};
+use crate::cluster::watermarks::Ends;
 use crate::cooldown::Cooldown;
 use crate::peer::link::Links;
 use crate::store::Store;
@@ -133,6 +134,12 @@ pub(crate) fn task(
         inbox: to_self.clone(),
         control: control.clone(),
         questions: questions.clone(),
+        ends: Ends::new(
+            me,
+            control.images.clone(),
+            replicas.clone(),
+            questions.clone(),
+        ),
     };
     let task = GroupsTask {
         me,

@@ -2,7 +2,7 @@
 
 use pubsub_core::control::image::{Image, TopicEntry};
 use pubsub_core::group::records::Record;
-use pubsub_core::ids::{BrokerId, LeaderEpoch, TopicId, TopicName};
+use pubsub_core::ids::{BrokerId, LeaderEpoch, TopicId, TopicName, TopicPartition};
 use pubsub_core::limits::{GROUP_RECORD_BYTES_MAX, GROUPS_TOPIC};
 use pubsub_core::record::{Batch, BatchBuilder, ValueKind};
 use std::collections::BTreeMap;
@@ -41,6 +41,17 @@ pub(super) fn led_by(image: &Image, me: BrokerId) -> BTreeMap<u32, LeaderEpoch> 
         .zip(&topic.partitions)
         .filter(|(_, entry)| entry.leader == Some(me));
     led.map(|(no, entry)| (no, entry.leader_epoch)).collect()
+}
+
+/// Returns the leader epoch of every partition of `__groups`.
+pub(super) fn leader_epochs(image: &Image) -> BTreeMap<TopicPartition, LeaderEpoch> {
+    let Some((topic, entry)) = groups_topic(image) else {
+        return BTreeMap::new();
+    };
+    (0..)
+        .zip(&entry.partitions)
+        .map(|(partition, entry)| (TopicPartition { topic, partition }, entry.leader_epoch))
+        .collect()
 }
 
 /// Puts records into as few batches as their number and size allow.
