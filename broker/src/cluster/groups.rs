@@ -21,7 +21,7 @@ use pubsub_core::control::image::Image;
 use pubsub_core::group::coordinator::{Groups, Input, Places, partition_of};
 use pubsub_core::group::requests::Request;
 use pubsub_core::group::{GroupDescription, GroupError, GroupReply, GroupRequest, Listed, Reader};
-use pubsub_core::ids::{BrokerId, GroupId, LeaderEpoch};
+use pubsub_core::ids::{BrokerId, GroupId, LeaderEpoch, Offset, TopicPartition};
 use pubsub_core::peer::link::Kind;
 use pubsub_core::pool::Pool;
 use pubsub_core::quota::GroupCounts;
@@ -51,6 +51,8 @@ const ONE_TRY: Duration = Duration::from_secs(6);
 enum ToGroups {
     Request(u32, GroupRequest, oneshot::Sender<Answer>),
     Places(oneshot::Sender<BTreeMap<u32, Places>>),
+    /// An input that is valid in any leader epoch, for a partition of `__groups`.
+    Notice(u32, Box<Input>),
     Descriptions(oneshot::Sender<Descriptions>),
     Pools(oneshot::Sender<Pools>),
     /// Counts the tenants' groups. The first field has the counts of the other brokers.
@@ -122,6 +124,18 @@ impl GroupsHandle {
         // correct, because this broker then coordinates no groups.
         let _ = self.inbox.send(ToGroups::Places(reply)).await;
         places.await.unwrap_or_default()
+    }
+
+    /// Tells the work queue of a group that this broker coordinates where a log starts.
+    pub(crate) async fn trimmed(&self, group: GroupId, place: TopicPartition, log_start: Offset) {
+        let partition = partition_of(&Reader::Group(group.clone()));
+        let input = Box::new(Input::Trimmed {
+            group,
+            place,
+            log_start,
+        });
+        // If the coordinator task has exited, there is no queue to tell.
+        let _ = self.inbox.send(ToGroups::Notice(partition, input)).await;
     }
 
     /// Describes the groups that this broker coordinates, without confirming its leadership. The

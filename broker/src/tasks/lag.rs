@@ -3,7 +3,7 @@
 
 mod age;
 
-use crate::cluster::broker::Lag;
+use crate::cluster::broker::{Broker, Lag};
 use crate::service::Service;
 use crate::tasks::lag::age::{Ages, ages};
 use pubsub_core::control::image::Image;
@@ -47,6 +47,8 @@ pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::
             .ends
             .of(places.iter().map(|(at, _)| **at).collect())
             .await;
+        report_log_starts(broker, &coordinated, &ends).await;
+
         let oldest = places
             .iter()
             .filter_map(|(at, standing)| Some((**at, standing.oldest_job(ends.get(at)?)?)))
@@ -65,6 +67,22 @@ pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::
             .expect("no holder of this lock panics") = found;
     }
     Ok(())
+}
+
+/// Corrects the queues whose lag is too high because they have not noticed a deletion.
+async fn report_log_starts(
+    broker: &Broker,
+    coordinated: &BTreeMap<u32, Places>,
+    ends: &BTreeMap<TopicPartition, PartitionEnds>,
+) {
+    let groups = &broker.inner.groups;
+    for (group, places) in coordinated.values().flatten() {
+        for (at, standing) in places {
+            if let Some(ends) = ends.get(at).filter(|ends| standing.is_overstated(ends)) {
+                groups.trimmed(group.clone(), *at, ends.log_start).await;
+            }
+        }
+    }
 }
 
 /// Returns the lag of each group in each of its topics. The tenants share `SHOWN_MAX` entries,

@@ -57,7 +57,7 @@ use super::{GroupError, GroupReply, GroupRequest, Reader};
 use crate::Mono;
 use crate::control::Ticket;
 use crate::control::image::Image;
-use crate::ids::{GroupId, Offset, TopicId};
+use crate::ids::{GroupId, Offset, TopicId, TopicPartition};
 use crate::limits::{GROUP_PARTITIONS, GROUP_SESSION_MS, INBOX_MAX};
 use crate::record::transaction::Marker;
 use crate::rules::{Rules, Weakening};
@@ -133,6 +133,13 @@ pub enum Input {
     Metadata(Arc<Image>),
     /// Topics were deleted, so no group reads them any more.
     Deleted { topics: BTreeSet<TopicId> },
+    /// A partition's records below `log_start` are deleted, and a group's work queue may not have
+    /// noticed. See [`Standing::is_overstated`].
+    Trimmed {
+        group: GroupId,
+        place: TopicPartition,
+        log_start: Offset,
+    },
 }
 
 /// An action that the broker code around this state machine (the shell) must perform. Actions must
@@ -328,6 +335,11 @@ impl Groups {
                 self.image = Some(image);
             }
             Input::Deleted { topics } => self.drop_topics(topics),
+            Input::Trimmed {
+                group,
+                place,
+                log_start,
+            } => self.work.trimmed(&group, place, log_start),
         }
 
         self.start_round(now, &mut actions);

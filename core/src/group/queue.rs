@@ -223,6 +223,11 @@ impl Queue {
         i64::try_from(self.floor).unwrap_or(i64::MAX) - 1
     }
 
+    /// Returns whether a record before `offset` is unfinished.
+    pub(super) fn begins_before(&self, offset: Offset) -> bool {
+        self.floor < offset
+    }
+
     /// Returns the delivery number of this queue's most recent delivery of a job.
     pub(super) fn last_delivery(&self) -> u64 {
         self.deliveries
@@ -252,6 +257,13 @@ impl Queue {
     /// Returns whether any job is in flight.
     pub(super) fn is_out(&self) -> bool {
         self.in_flight > 0
+    }
+
+    /// Returns whether a job before `offset` is in flight.
+    pub(super) fn is_out_before(&self, offset: Offset) -> bool {
+        self.open
+            .range(..offset)
+            .any(|(_, open)| open.state.is_out())
     }
 
     /// Returns the number of jobs in flight.

@@ -490,6 +490,7 @@ impl World {
                 Input::Settled { .. }
                 | Input::Metadata(_)
                 | Input::Deleted { .. }
+                | Input::Trimmed { .. }
                 | Input::Peeked { .. }
                 | Input::DeadLetterWritten { .. }
                 | Input::MarkersWritten { .. }

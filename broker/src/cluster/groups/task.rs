@@ -304,6 +304,7 @@ impl GroupsTask {
                 // The caller may have gone away.
                 let _ = reply.send(ready.filter(|(_, places)| !places.is_empty()).collect());
             }
+            ToGroups::Notice(partition, input) => self.step(partition, *input),
             ToGroups::Descriptions(reply) => {
                 let now = self.now();
                 let ready = self

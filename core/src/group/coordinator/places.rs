@@ -56,6 +56,14 @@ impl Standing {
         ends.lag(self.committed).min(unfinished).max(out)
     }
 
+    /// Returns whether the lag counts finished jobs. That happens if deleted records precede them,
+    /// until the queue learns the log start. Without a worker, no scan tells it.
+    pub fn is_overstated(&self, ends: &PartitionEnds) -> bool {
+        let first_unfinished = self.committed.saturating_add(1).unsigned_abs();
+        let finished_end = self.queue.map_or(0, |queue| queue.finished_end);
+        first_unfinished < ends.log_start && ends.log_start < finished_end
+    }
+
     /// Returns the offset of the oldest unfinished job, if this is a work queue that has one.
     pub fn oldest_job(&self, ends: &PartitionEnds) -> Option<Offset> {
         let retained = ends.lag(self.committed);

@@ -167,3 +167,30 @@ fn a_consumer_group_has_no_jobs_to_cancel() {
     shop.request(commit(Some("gone"), None, 0)).unwrap();
     assert_eq!(shop.operate(cancel), Err(GroupError::Polls));
 }
+
+#[test]
+fn deleted_jobs_expire_without_a_scan_unless_a_worker_holds_one() {
+    for is_held in [false, true] {
+        let mut shop = shop(&[None; 5]);
+        shop.configure(SettingsChange::default());
+        if is_held {
+            shop.take_any(1);
+        }
+        shop.cancel([3]);
+
+        shop.step(Input::Trimmed {
+            group: group(),
+            place: crate::ids::TopicPartition {
+                topic: TOPIC,
+                partition: 0,
+            },
+            log_start: 2,
+        });
+        shop.restart();
+
+        assert_eq!(
+            [0, 1, 2, 3].map(|offset| shop.standing(offset).stage(true) == JobStage::Finished),
+            [!is_held, !is_held, false, true]
+        );
+    }
+}
