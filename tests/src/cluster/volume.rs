@@ -61,49 +61,96 @@ fn append_to_the_last_byte(mut file: File) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A separate file system that is mounted at a broker's data directory. It is unmounted when
-/// dropped.
+/// A broker's own disk, which can hang or fill up.
 #[derive(Debug)]
-pub struct Volume {
-    at: PathBuf,
-    image: PathBuf,
-    /// The machine whose simulated disk stands in for the file system.
-    machine: Option<MachineId>,
+pub enum Volume {
+    /// The disk of a simulated machine. It has free space until it is filled.
+    Simulated(MachineId),
+    Mounted(Mount),
 }
 
 impl Volume {
-    /// Gives a broker a volume. A simulated one has free space until it is filled.
     pub(super) fn of(broker: &BrokerLayout, mib: u64) -> anyhow::Result<Self> {
         if !simulation::is_active() {
-            return Self::mount(&broker.data, mib);
+            return Mount::new(&broker.data, mib).map(Self::Mounted);
         }
-
         simulation::disk(broker.machine(), DiskCommand::Mount(broker.data.clone()));
-        Ok(Self {
-            at: broker.data.clone(),
-            image: PathBuf::new(),
-            machine: Some(broker.machine()),
-        })
+        Ok(Self::Simulated(broker.machine()))
     }
 
-    /// Sends a command to the disk if it is simulated, and returns whether it is.
-    fn simulate(&self, command: DiskCommand) -> bool {
-        if let Some(machine) = self.machine {
-            simulation::disk(machine, command);
-        }
-        self.machine.is_some()
-    }
-
-    /// Creates and mounts a file system of `mib` MiB for a broker that has not been started yet.
+    /// Checks that volumes can be mounted and frozen on this machine.
     ///
     /// # Errors
-    /// Fails, leaving nothing behind, if this user or system cannot mount one.
-    pub fn mount(at: &Path, mib: u64) -> anyhow::Result<Self> {
+    /// Returns the reason if they cannot.
+    pub fn possible(directory: &Path) -> anyhow::Result<()> {
+        if simulation::is_active() {
+            return Ok(());
+        }
+        let mount = Mount::new(&directory.join("data-trial"), 8)?;
+        mount.freeze()?;
+        mount.thaw()
+    }
+
+    /// Blocks all writes.
+    ///
+    /// # Errors
+    /// Fails if `fsfreeze` fails.
+    pub fn freeze(&self) -> anyhow::Result<()> {
+        self.change(DiskCommand::SyncDelay(HANG), Mount::freeze)
+    }
+
+    /// Unblocks writes.
+    ///
+    /// # Errors
+    /// Fails if `fsfreeze` fails, for example because the volume is not frozen.
+    pub fn thaw(&self) -> anyhow::Result<()> {
+        self.change(DiskCommand::SyncDelay(Duration::ZERO), Mount::thaw)
+    }
+
+    /// Fills the volume until only `left` bytes are free.
+    ///
+    /// # Errors
+    /// Fails if the volume has fewer than `left` free bytes to begin with.
+    pub fn fill(&self, left: u64) -> anyhow::Result<()> {
+        self.change(DiskCommand::FreeBytes(Some(left)), |mount| mount.fill(left))
+    }
+
+    /// Frees the space that `fill` used.
+    ///
+    /// # Errors
+    /// Fails if the volume was not filled.
+    pub fn clear(&self) -> anyhow::Result<()> {
+        self.change(DiskCommand::FreeBytes(None), Mount::clear)
+    }
+
+    fn change(
+        &self,
+        simulated: DiskCommand,
+        real: impl FnOnce(&Mount) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        match self {
+            Self::Simulated(machine) => simulation::disk(*machine, simulated),
+            Self::Mounted(mount) => real(mount)?,
+        }
+        Ok(())
+    }
+}
+
+/// A separate file system that is mounted at a broker's data directory. It is unmounted when
+/// dropped.
+#[derive(Debug)]
+pub struct Mount {
+    at: PathBuf,
+    image: PathBuf,
+}
+
+impl Mount {
+    /// Creates and mounts a file system of `mib` MiB. A failure leaves nothing behind.
+    fn new(at: &Path, mib: u64) -> anyhow::Result<Self> {
         std::fs::create_dir_all(at).context("make the place of the volume")?;
         let volume = Self {
             at: at.to_owned(),
             image: at.with_extension("img"),
-            machine: None,
         };
         File::create(&volume.image)
             .and_then(|file| file.set_len(mib << 20))
@@ -116,38 +163,11 @@ impl Volume {
         Ok(volume)
     }
 
-    /// Checks that volumes can be mounted and frozen on this machine.
-    ///
-    /// # Errors
-    /// Returns the reason if they cannot.
-    pub fn possible(directory: &Path) -> anyhow::Result<()> {
-        if simulation::is_active() {
-            return Ok(());
-        }
-        let volume = Self::mount(&directory.join("data-trial"), 8)?;
-        volume.freeze()?;
-        volume.thaw()
-    }
-
-    /// Blocks all writes.
-    ///
-    /// # Errors
-    /// Fails if `fsfreeze` fails.
-    pub fn freeze(&self) -> anyhow::Result<()> {
-        if self.simulate(DiskCommand::SyncDelay(HANG)) {
-            return Ok(());
-        }
+    fn freeze(&self) -> anyhow::Result<()> {
         run("fsfreeze", &["-f", text(&self.at)])
     }
 
-    /// Unblocks writes.
-    ///
-    /// # Errors
-    /// Fails if `fsfreeze` fails, for example because the volume is not frozen.
-    pub fn thaw(&self) -> anyhow::Result<()> {
-        if self.simulate(DiskCommand::SyncDelay(Duration::ZERO)) {
-            return Ok(());
-        }
+    fn thaw(&self) -> anyhow::Result<()> {
         run("fsfreeze", &["-u", text(&self.at)])
     }
 
@@ -155,14 +175,7 @@ impl Volume {
         self.at.join("filler")
     }
 
-    /// Fills the volume until only `left` bytes are free.
-    ///
-    /// # Errors
-    /// Fails if the volume has fewer than `left` free bytes to begin with.
-    pub fn fill(&self, left: u64) -> anyhow::Result<()> {
-        if self.simulate(DiskCommand::FreeBytes(Some(left))) {
-            return Ok(());
-        }
+    fn fill(&self, left: u64) -> anyhow::Result<()> {
         let free = rustix::fs::statvfs(&self.at).context("ask for the room left")?;
         let bytes = (free.f_bavail * free.f_frsize)
             .checked_sub(left)
@@ -179,23 +192,13 @@ impl Volume {
         Ok(())
     }
 
-    /// Frees the space that `fill` used.
-    ///
-    /// # Errors
-    /// Fails if the volume was not filled.
-    pub fn clear(&self) -> anyhow::Result<()> {
-        if self.simulate(DiskCommand::FreeBytes(None)) {
-            return Ok(());
-        }
+    fn clear(&self) -> anyhow::Result<()> {
         std::fs::remove_file(self.filler()).context("remove the filler")
     }
 }
 
-impl Drop for Volume {
+impl Drop for Mount {
     fn drop(&mut self) {
-        if self.machine.is_some() {
-            return;
-        }
         // Ignore errors, because the volume may not be frozen, mounted or present any more.
         let _ = self.thaw();
         let _ = run("umount", &["-l", text(&self.at)]);
