@@ -90,13 +90,17 @@ lint_stages() {
     stage linters nice -n "$1" scripts/lint.sh
 }
 
-# These have no deadlines, so they can run with the lowest priority.
+# These and the checking stages have no deadlines, so they can run with the lowest priority.
 computing_stages() {
     stage simulated process_tests 19 simulated "${s3_tests[@]/#/--skip=}"
     stage test-programs nice -n 19 cargo build --workspace --bins --tests --quiet
+}
+
+checking_stages() {
     stage simulator nice -n 19 cargo test --workspace --test sim
     stage tidy nice -n 19 cargo test --workspace --test tidy
     stage doc-tests nice -n 19 cargo test --workspace --no-fail-fast --doc
+    stage simulation nice -n 19 "$built/pubsub-simulate" sample
 }
 
 # The Rust tests that have no stage of their own, and need no Kubernetes.
@@ -148,9 +152,10 @@ rust_stages() {
     stage real-processes process_tests 0 real "${s3_tests[@]/#/--skip=}"
     join_background
 
-    stage simulation "$built/pubsub-simulate" sample
+    in_background checking_stages
     stage tests rust_tests
     stage manual-examples manual_examples
+    join_background
 }
 
 process_stages() {

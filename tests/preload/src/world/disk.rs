@@ -55,9 +55,10 @@ impl Disk {
         self.free_bytes.unwrap_or(CAPACITY_BYTES / 2)
     }
 
-    /// Returns how long one sync takes without a delay.
+    /// Returns how long one sync takes without a delay. This is a cloud volume's time. On a faster
+    /// disk, a test under load would do more work, and so take longer in real time.
     pub(crate) fn sync_time(&mut self) -> Time {
-        MILLISECOND / 2 + self.random.below(MILLISECOND)
+        MILLISECOND + self.random.below(4 * MILLISECOND)
     }
 
     /// Counts a call, and fails if an I/O error is due.
