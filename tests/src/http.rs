@@ -334,3 +334,8 @@ impl Http {
             .with_context(|| format!("GET {url} got no answer"))
     }
 }
+
+/// Returns the elements of a JSON list, or an empty slice if it is absent.
+pub fn items(list: &Value) -> &[Value] {
+    list.as_array().map(Vec::as_slice).unwrap_or_default()
+}

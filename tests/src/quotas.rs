@@ -30,7 +30,8 @@ pub fn token_of(subject: Subject) -> String {
     ticket::issue(
         &PeerSecret::new(SECRET).expect("it is long enough"),
         subject,
-        Duration::from_secs(3_600),
+        // Longer than the jumps of a simulated clock.
+        Duration::from_secs(6 * 3_600),
     )
 }
 

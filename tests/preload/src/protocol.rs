@@ -28,6 +28,8 @@ pub enum Command {
     ProcessOfPort(u16),
     /// Delivers the bytes of one write in several packets.
     SplitPackets,
+    /// Slows down bulk data between brokers, or ends that. Small messages keep their speed.
+    Congest(bool),
     /// Changes one direction of the link between two machines.
     Link(MachineId, MachineId, Link),
     /// Sets by how many milliseconds a machine's wall clock is wrong.

@@ -4,6 +4,7 @@ use crate::scram::Login;
 use anyhow::{Result, ensure};
 use pubsub_tests::cluster::Cluster;
 use pubsub_tests::cluster::await_condition::{scaled, within};
+pub(crate) use pubsub_tests::http::items;
 use pubsub_tests::http::{Answer, Content, Http};
 use pubsub_tests::kafka::Connection;
 use serde_json::Value;
@@ -19,11 +20,6 @@ pub(crate) const NO_BODY: &Value = &Value::Null;
 /// Repeats `check` until it succeeds.
 pub(crate) async fn until<T>(what: &str, check: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     within(what, scaled(TIMEOUT), check).await
-}
-
-/// Returns the elements of a JSON list, or an empty slice if it is absent.
-pub(crate) fn items(list: &Value) -> &[Value] {
-    list.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
 /// A client of one cluster. An `operation` is a method and a path, such as `GET /groups`; `via` is

@@ -34,6 +34,7 @@ fn execute(command: Command) -> Option<String> {
             });
         }
         Command::SplitPackets => with(|world| world.network.splits_packets = true),
+        Command::Congest(is_on) => with(|world| world.network.is_congested = is_on),
         Command::Link(from, to, link) => with(|world| world.network.set_link(from, to, link)),
         Command::ClockOffset(machine, ms) => {
             with(|world| world.machine(machine).clock_offset_ms = ms);

@@ -12,6 +12,9 @@ use std::io::Read;
 
 /// How many bytes a socket can send before its peer reads any.
 const WINDOW_BYTES: usize = 512 << 10;
+/// During congestion, a packet of this size leaves [`BULK_DELAY`] after the previous one arrives.
+const BULK_BYTES: usize = 4 << 10;
+const BULK_DELAY: Time = 60 * MILLISECOND;
 /// How long Linux retransmits by default.
 const RETRANSMISSION_TIMEOUT: Time = 900 * SECOND;
 const EPHEMERAL_PORTS: std::ops::Range<u16> = 32_768..61_000;
@@ -110,6 +113,7 @@ impl Socket {
 pub(crate) struct Network {
     pub(crate) sockets: Vec<Socket>,
     pub(crate) splits_packets: bool,
+    pub(crate) is_congested: bool,
     /// The machine that last used each port.
     pub(crate) hosts: BTreeMap<u16, MachineId>,
     /// The sockets whose readiness may have changed.
@@ -129,6 +133,7 @@ impl Network {
         Self {
             sockets: Vec::new(),
             splits_packets: false,
+            is_congested: false,
             hosts: BTreeMap::new(),
             changed: Vec::new(),
             hash: Hash::default(),
@@ -304,7 +309,17 @@ impl Network {
         };
         let latency = 100 * MICROSECOND + self.random.below(spread);
         let delay = self.link_of(id).delay.as_nanos() as Time;
-        self.enqueue(id, self.now + latency + delay, packet);
+        self.enqueue(id, self.departure(id, &packet) + latency + delay, packet);
+    }
+
+    fn departure(&self, id: SocketId, packet: &Packet) -> Time {
+        let socket = &self.sockets[id];
+        let is_between_brokers = socket.local.machine != 0 && socket.remote.machine != 0;
+        if !self.is_congested || !is_between_brokers || packet.data().len() < BULK_BYTES {
+            return self.now;
+        }
+        let arrivals = socket.outgoing.iter().map(|(arrival, _)| *arrival);
+        arrivals.fold(self.now, Time::max) + BULK_DELAY
     }
 
     fn enqueue(&mut self, id: SocketId, arrival: Time, packet: Packet) {

@@ -15,7 +15,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Each of these runs twice, and must repeat its hashes.
-const SEEDS: [u64; 3] = [2, 7, 12];
+const SEEDS: [u64; 3] = [6, 7, 8];
 
 /// Situations in which bugs were found or are likely. The sample must reach all of them.
 const SITUATIONS: &[&str] = &[

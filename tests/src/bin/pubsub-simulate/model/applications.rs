@@ -1,7 +1,7 @@
 //! The model test's operations for deduplication, pending delayed records, key lookup, pausing a
 //! queue, listing unfinished jobs, and redriving dead letters.
 
-use super::caller::{NO_BODY, items};
+use super::caller::NO_BODY;
 use super::operation::Protocol;
 use super::record::Sample;
 use super::run::{Run, TOPICS};
@@ -10,6 +10,7 @@ use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use pubsub_tests::http::Answer;
+use pubsub_tests::http::items;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 

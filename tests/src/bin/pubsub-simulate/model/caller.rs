@@ -9,17 +9,16 @@ use super::faults::Faults;
 use super::plan::Setup;
 use super::volumes::storage_key;
 use anyhow::{Context, Result, bail, ensure};
-use pubsub_client::peer_auth::PeerSecret;
-use pubsub_client::ticket;
 use pubsub_core::access::Subject;
 use pubsub_core::kafka::Api;
 use pubsub_tests::cluster::await_condition::scaled;
 use pubsub_tests::cluster::process::binary;
-use pubsub_tests::cluster::{Cluster, SECRET, SMALL_SEGMENTS, Settings};
+use pubsub_tests::cluster::{Cluster, SMALL_SEGMENTS, Settings};
 use pubsub_tests::http::{Answer, Content, Http};
 use pubsub_tests::kafka::Connection;
 use pubsub_tests::kafka::client::Client;
 use pubsub_tests::kafka::request::{RETRIABLE, Request, Response};
+use pubsub_tests::quotas::token_of;
 use pubsub_tests::simulation;
 use pubsub_tests::sse::EventStream;
 use serde_json::Value;
@@ -32,8 +31,6 @@ use tokio::process::Command;
 /// How long a condition may take to hold. It covers the longest fault and the recovery from it.
 const TIMEOUT: Duration = Duration::from_secs(150);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
-/// Tokens stay valid while a broker's clock is wrong.
-const TOKEN_LIFE: Duration = Duration::from_secs(6 * 3_600);
 const UNKNOWN_TOPIC: i16 = 3;
 /// The body of a request that has none.
 pub(super) const NO_BODY: &Value = &Value::Null;
@@ -48,16 +45,6 @@ pub(super) async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> Result<
         }
         tokio::time::sleep((started.elapsed() / 4).min(Duration::from_secs(1))).await;
     }
-}
-
-/// Returns the elements of a JSON list, or an empty slice if it is absent.
-pub(super) fn items(list: &Value) -> &[Value] {
-    list.as_array().map(Vec::as_slice).unwrap_or_default()
-}
-
-pub(super) fn token_of(subject: Subject) -> String {
-    let secret = PeerSecret::new(SECRET).expect("the secret is long enough");
-    ticket::issue(&secret, subject, TOKEN_LIFE)
 }
 
 /// When to repeat a request whose outcome is unknown.

@@ -9,11 +9,12 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-/// How many keys the operations on a compacted topic choose from.
-const KEYS: u8 = 12;
-
 /// Chooses one kind of operation or fault, with random details.
 pub(super) type Choose<T> = fn(&mut Choices) -> T;
+
+/// Generates a short run of related operations. Independent random steps would rarely reach the
+/// states in which features interact.
+pub(super) type Phrase = Choose<Vec<Operation>>;
 
 pub(super) struct Choices {
     pub(super) rng: StdRng,
@@ -22,8 +23,12 @@ pub(super) struct Choices {
     pub(super) faults: Vec<Choose<Fault>>,
     /// The operations that this plan puts into the middle of other features' phrases.
     pub(super) disruptions: Vec<Choose<Operation>>,
+    /// The phrases of each feature that this plan's clients use.
+    pub(super) uses: Vec<&'static [Phrase]>,
     /// The operations with which the plan begins.
     pub(super) opening: Vec<Operation>,
+    /// How many keys the operations on a compacted topic choose from.
+    pub(super) keys: u8,
     /// The topic and the queue that the current phrase acts on.
     pub(super) topic: usize,
     pub(super) queue: usize,
@@ -85,18 +90,30 @@ impl Choices {
 
     pub(super) fn set_all_keys(&mut self) -> Operation {
         let sample = |key| Sample(Key::Numbered(key), Payload::Text, Headers::None);
-        self.publish_all((0..KEYS).map(sample).collect())
+        self.publish_all((0..self.keys).map(sample).collect())
     }
 
-    /// Sets or deletes a few of the numbered keys.
     pub(super) fn change_keys(&mut self) -> Operation {
+        let samples = self.key_changes();
+        self.publish_all(samples)
+    }
+
+    /// Sets one key so often that its log is likely to need compaction.
+    pub(super) fn rewrite_key(&mut self) -> Operation {
+        let key = Key::Numbered(self.rng.random_range(0..self.keys));
+        let count = self.rng.random_range(10..40);
+        self.publish_all(vec![Sample(key, Payload::Text, Headers::None); count])
+    }
+
+    /// Returns records that set or delete a few of the numbered keys.
+    pub(super) fn key_changes(&mut self) -> Vec<Sample> {
         let mut samples = Vec::new();
         for _ in 0..self.rng.random_range(1..=2) {
-            let key = Key::Numbered(self.rng.random_range(0..KEYS));
+            let key = Key::Numbered(self.rng.random_range(0..self.keys));
             let payload = self.one_of(&[Payload::Kilobytes, Payload::Null]);
             samples.push(Sample(key, payload, Headers::None));
         }
-        self.publish_all(samples)
+        samples
     }
 
     pub(super) fn publish_keyed(&mut self) -> Operation {
@@ -119,6 +136,10 @@ impl Choices {
         let samples = (0..self.rng.random_range(1..=3))
             .map(|_| self.sample())
             .collect();
+        self.transact_all(samples)
+    }
+
+    pub(super) fn transact_all(&mut self, samples: Vec<Sample>) -> Operation {
         self.with(|c| Action::Transact {
             version: c.version(),
             samples,
@@ -267,15 +288,32 @@ impl Choices {
         self.with(|c| Action::SetReplicationFactor(c.rng.random_range(2..=c.setup.brokers.max(3))))
     }
 
-    /// Removes a replica and adds one, with a disruption after each change.
-    pub(super) fn replace_replica(&mut self, disruption: Choose<Operation>) -> Vec<Operation> {
-        vec![
-            self.on(Action::SetReplicationFactor(2)),
-            disruption(self),
-            self.on(Action::SetReplicationFactor(3)),
-            disruption(self),
-            self.on(Action::ReadReplicas),
-        ]
+    /// Returns a few phrases of the plan's clients, to run between two steps of a change.
+    pub(super) fn meanwhile(&mut self) -> Vec<Operation> {
+        let mut operations = Vec::new();
+        for _ in 0..self.rng.random_range(0..=3) {
+            operations.extend(self.client_phrase());
+        }
+        operations
+    }
+
+    pub(super) fn client_phrase(&mut self) -> Vec<Operation> {
+        let phrases = *self.uses.choose(&mut self.rng).unwrap();
+        self.one_of(phrases)(self)
+    }
+
+    /// Makes the cluster one in which replicas are copied, usually in several steps.
+    pub(super) fn allow_copies(&mut self) {
+        self.setup.brokers = self.setup.brokers.max(3);
+        if self.rng.random_ratio(3, 4) {
+            self.setup.segment_bytes = self.setup.segment_bytes.min(8_192);
+        }
+    }
+
+    /// Disrupts the copy that the previous operation has started, and checks its result.
+    pub(super) fn during_copy(&mut self) -> Vec<Operation> {
+        let disruption = self.one_of(&[Self::disruption, Self::elect]);
+        vec![disruption(self), self.on(Action::ReadReplicas)]
     }
 
     /// Returns a number below `2^bits`, for which every order of magnitude is equally likely.

@@ -14,6 +14,8 @@ use tokio::time::sleep;
 /// How long requests that a fault has held up may still take effect after it has healed.
 const AFTERMATH: Duration = Duration::from_secs(3);
 const RESTART_DELAY: Duration = Duration::from_secs(1);
+/// Long enough for a broker to open its volume.
+const START_TIME: Duration = Duration::from_millis(200);
 /// The data that fits into a packet on a link whose MTU is too small.
 const SMALL_PACKET_BYTES: usize = 1_400;
 
@@ -49,6 +51,29 @@ pub(super) enum Fault {
     KillDiscovery,
 }
 
+/// Slows down bulk data until it is dropped. A real copy of a log outlasts many elections, but that
+/// of a plan's short log would otherwise end before the first.
+pub(super) struct Congestion;
+
+impl Congestion {
+    pub(super) fn start() -> Self {
+        Self::set(true);
+        Self
+    }
+
+    fn set(is_on: bool) {
+        if simulation::is_active() {
+            simulation::send(&Command::Congest(is_on));
+        }
+    }
+}
+
+impl Drop for Congestion {
+    fn drop(&mut self) {
+        Self::set(false);
+    }
+}
+
 pub(super) struct Faults {
     cluster: Arc<Cluster>,
     state: Mutex<State>,
@@ -65,6 +90,7 @@ struct State {
     failed_disks: BTreeSet<u32>,
     /// The only broker whose files may be corrupt.
     corrupt: Option<u32>,
+    largest_clock_jump_ms: i64,
     unexpected_exit: Option<String>,
 }
 
@@ -104,20 +130,40 @@ impl Faults {
 
     pub(super) async fn restart(&self, broker: u32, kill: bool) -> Result<()> {
         self.reserve(&[broker]).await;
-        if !kill {
-            let status = self
-                .cluster
-                .sigterm_within(broker, Duration::from_secs(30))
-                .await?;
-            // A broker that is still starting has no signal handler, and so no exit code.
-            let has_failed = status.code().is_some_and(|code| code != 0);
-            ensure!(
-                !has_failed || self.has_failed_a_disk(),
-                "broker {broker} stopped with {status}"
-            );
-        }
-        self.cluster.restart(broker);
+        self.stop(broker, kill).await?;
+        self.cluster.start_broker(broker);
         self.release(&[broker]);
+        Ok(())
+    }
+
+    /// Restarts a broker with a fault that lasts only while it starts.
+    pub(super) async fn restart_with(&self, broker: u32, kill: bool, fault: Fault) -> Result<()> {
+        self.reserve(&[broker]).await;
+        self.stop(broker, kill).await?;
+        self.set(broker, fault, true);
+        self.cluster.start_broker(broker);
+        sleep(START_TIME).await;
+        self.set(broker, fault, false);
+        self.release(&[broker]);
+        Ok(())
+    }
+
+    async fn stop(&self, broker: u32, kill: bool) -> Result<()> {
+        if kill {
+            self.cluster.kill9(broker);
+            return Ok(());
+        }
+
+        let status = self
+            .cluster
+            .sigterm_within(broker, Duration::from_secs(30))
+            .await?;
+        // A broker that is still starting has no signal handler, and so no exit code.
+        let has_failed = status.code().is_some_and(|code| code != 0);
+        ensure!(
+            !has_failed || self.has_failed_a_disk(),
+            "broker {broker} stopped with {status}"
+        );
         Ok(())
     }
 
@@ -169,6 +215,10 @@ impl Faults {
 
     pub(super) fn corrupt_broker(&self) -> Option<u32> {
         self.state().corrupt
+    }
+
+    pub(super) fn largest_clock_jump_ms(&self) -> i64 {
+        self.state().largest_clock_jump_ms
     }
 
     pub(super) fn has_failed_a_disk(&self) -> bool {
@@ -286,6 +336,8 @@ impl Faults {
                 }
             }
             Fault::ClockJump { ms } => {
+                let largest = self.largest_clock_jump_ms().max(ms.abs());
+                self.state().largest_clock_jump_ms = largest;
                 simulation::send(&Command::ClockOffset(machine, if is_on { ms } else { 0 }));
             }
             Fault::KillDiscovery => {

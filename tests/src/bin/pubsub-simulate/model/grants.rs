@@ -1,10 +1,11 @@
 //! A service account whose grants come and go.
 
-use super::caller::{NO_BODY, token_of, until};
+use super::caller::{NO_BODY, until};
 use super::run::{Run, TOPICS};
 use anyhow::{Result, ensure};
 use pubsub_core::access::Subject;
 use pubsub_tests::http::Content;
+use pubsub_tests::quotas::token_of;
 use serde_json::json;
 
 const ACCOUNT: &str = "shop/reader";

@@ -1,7 +1,7 @@
 //! The model test's operations on the consumer group: joining, polling, committing offsets, and
 //! deleting offsets or the group.
 
-use super::caller::{NO_BODY, items, until};
+use super::caller::{NO_BODY, until};
 use super::operation::{Membership, Protocol};
 use super::run::Run;
 use super::state::Position;
@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use pubsub_core::kafka::Api;
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::groups::{assigned_topics, assignment};
+use pubsub_tests::http::items;
 use pubsub_tests::kafka::request::Request;
 use pubsub_tests::kafka::{Connection, skip_to_first_partition};
 use serde_json::{Value, json};

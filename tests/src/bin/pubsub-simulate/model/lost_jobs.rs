@@ -1,11 +1,11 @@
 //! Decides what a failed request did to a queue, from the queue's list of open jobs.
 
-use super::caller::items;
 use super::run::Run;
 use super::state::{Job, Position, position_of};
 use anyhow::{Context, Result, anyhow, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use pubsub_tests::http::items;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 

@@ -212,6 +212,10 @@ impl Run {
 
         self.await_delayed().await?;
         for topic in 0..TOPICS {
+            for partition in 0..self.topics[topic].partitions.len() {
+                let read = self.read(topic, Protocol::Http, (partition, 0));
+                read.await.context("the promoted topic differs")?;
+            }
             self.retake_if_compacted(topic).await?;
             until("the delayed records are pending", async || {
                 self.check_scheduled(topic).await

@@ -6,6 +6,7 @@
 use super::faults::Fault;
 use super::record::Sample;
 use pubsub_tests::kafka::transactions::Version;
+use pubsub_tests::simulation::Failure;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -234,6 +235,11 @@ pub(super) enum Action {
         grows: bool,
     },
     Restart {
+        kill: bool,
+    },
+    /// Restarts the broker, and fails a file operation of its start.
+    FailStart {
+        failure: Failure,
         kill: bool,
     },
     BackUpAndRestore,

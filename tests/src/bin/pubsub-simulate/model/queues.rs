@@ -2,12 +2,13 @@
 //! their dead letters.
 
 use super::applications::HOUR_MS;
-use super::caller::{items, until};
+use super::caller::until;
 use super::operation::{Protocol, Verdict};
 use super::record::Expected;
 use super::run::{ATTEMPTS_MAX, Run, TOPICS};
 use super::state::{Job, Position, number, position_of};
 use anyhow::{Context, Result, bail, ensure};
+use pubsub_tests::http::items;
 use serde_json::{Value, json};
 
 const REASON: &str = "it failed";
@@ -422,7 +423,7 @@ impl Run {
         let (least, greatest) = model.queue_lag(queue);
         until(
             &format!(
-                "{} has {in_flight} jobs in flight, and lag {least} to {greatest}",
+                "{} should have {in_flight} jobs in flight, and lag {least} to {greatest}",
                 model.name
             ),
             async || {
@@ -448,7 +449,10 @@ impl Run {
                 );
                 let pacing = json!([work["rate_limit"], work["backoff_jitter_percent"]]);
                 ensure!(pacing == json!(model.queues[queue].pacing), "{group}");
-                ensure!((least..=greatest).contains(&lag), "{group}");
+                ensure!(
+                    (least..=greatest).contains(&lag),
+                    "its lag is {lag}: {group}"
+                );
                 self.check_jobs(topic, queue).await
             },
         )

@@ -1,12 +1,13 @@
 //! The model test's operations that publish and read records.
 
-use super::caller::{items, until};
+use super::caller::until;
 use super::operation::Protocol;
 use super::record::{Expected, Sample};
 use super::run::{Run, TOPICS};
 use super::state::{Position, number, position_of};
 use anyhow::{Context, Result, ensure};
 use pubsub_core::kafka::Api;
+use pubsub_tests::http::items;
 use pubsub_tests::kafka::batch::{Producer, encode};
 use pubsub_tests::kafka::request::Request;
 use serde_json::{Value, json};
@@ -212,7 +213,26 @@ impl Run {
         self.read_http(topic, (partition, known), end.await?).await
     }
 
+    /// Returns the end of a partition. As in Kafka, a leader that was replaced without knowing it
+    /// reports an old end to a client that names no leader epoch.
     pub(super) async fn kafka_end(&self, topic: usize, partition: usize) -> Result<usize> {
+        let model = &self.topics[topic];
+        let known = model.partitions[partition].records.len();
+        until("the end includes all acknowledged records", async || {
+            let found = self.list_end(topic, partition).await;
+            if let Ok(end) = found {
+                let name = &model.name;
+                ensure!(
+                    self.was_calm || end >= known,
+                    "{name}/{partition} ends at {end}, not {known}"
+                );
+            }
+            Ok(found)
+        })
+        .await?
+    }
+
+    async fn list_end(&self, topic: usize, partition: usize) -> Result<usize> {
         let response = self
             .kafka(Api::ListOffsets, &self.request(topic, partition))
             .await?;
@@ -461,24 +481,33 @@ impl Run {
         let partition = from.0.try_into()?;
         let start = from.1.try_into()?;
         let log = &model.partitions[from.0];
-        let all = if log.records.iter().all(Expected::is_visible) {
-            let mut next_broker = self.caller.rotation(self.via);
-            until("the Kafka records", async || {
+        let end = i64::try_from(log.stable_end())?;
+
+        // A replaced leader may lack the newest records, as in `kafka_end`.
+        let mut next_broker = self.caller.rotation(self.via);
+        let read = until("the Kafka records", async || {
+            let (all, found) = if log.records.iter().all(Expected::is_visible) {
                 let mut kafka = self.caller.connect(next_broker()).await?;
-                kafka.records(&model.name, partition, start).await
-            })
-            .await?
-        } else {
-            let expected = i64::try_from(log.stable_end())?;
-            let mut client = self.caller.kafka_client(self.via);
-            let (all, found) = client.read_committed(&model.name, partition, start).await?;
+                let all = kafka.records(&model.name, partition, start).await?;
+                let found = all.last().map_or(start, |last| last.offset + 1);
+                (all, found)
+            } else {
+                let mut client = self.caller.kafka_client(next_broker());
+                client.read_committed(&model.name, partition, start).await?
+            };
             ensure!(
-                found == expected,
-                "the last stable offset of {}/{partition} is {found}, not {expected}",
-                model.name
+                self.was_calm || found >= end,
+                "they end at {found}, not {end}"
             );
-            all
-        };
+            Ok((all, found))
+        });
+        let (all, found) = read.await?;
+        ensure!(
+            found == end,
+            "the last stable offset of {}/{partition} is {found}, not {end}",
+            model.name
+        );
+
         let offsets: Vec<usize> = all
             .iter()
             .map(|fetched| fetched.offset.try_into().unwrap())

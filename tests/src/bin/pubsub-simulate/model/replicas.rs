@@ -2,14 +2,15 @@
 //!
 //! A topic keeps at least two replicas, so that it survives the loss of a volume.
 
-use super::caller::{Caller, NO_BODY, items, until};
-use super::faults::Fault;
+use super::caller::{Caller, NO_BODY, until};
+use super::faults::{Congestion, Fault};
 use super::operation::{Protocol, Victim};
 use super::run::Run;
 use super::state::number;
 use anyhow::{Context, Result, ensure};
 use pubsub_core::kafka::Api;
 use pubsub_tests::cluster::ids_of;
+use pubsub_tests::http::items;
 use pubsub_tests::kafka::request::Request;
 use pubsub_tests::simulation;
 use pubsub_tests::workload::reader::own_replica;
@@ -25,14 +26,19 @@ const PLACEMENT_REFUSALS: [i16; 3] = [39, 80, 84];
 
 impl Run {
     pub(super) async fn set_replication_factor(&mut self, topic: usize, count: u32) -> Result<()> {
-        let old = ids_of(&self.first_partition(topic).await?["replicas"]);
         let body = json!({"rf": count.max(2).min(self.setup.brokers)});
-        self.rearrange(&format!("PATCH {}", self.path(topic)), &body)
-            .await?;
+        self.change_replicas(topic, &format!("PATCH {}", self.path(topic)), &body)
+            .await
+    }
+
+    async fn change_replicas(&mut self, topic: usize, operation: &str, body: &Value) -> Result<()> {
+        let old = ids_of(&self.first_partition(topic).await?["replicas"]);
+        let congestion = Congestion::start();
+        self.rearrange(operation, body).await?;
 
         let new = ids_of(&self.first_partition(topic).await?["replicas"]);
         if let Some(added) = new.into_iter().find(|id| !old.contains(id)) {
-            self.await_copy_start(topic, added).await;
+            self.await_copy_start(topic, added, congestion).await;
         }
         Ok(())
     }
@@ -44,7 +50,12 @@ impl Run {
 
     /// Returns as soon as a new replica has records, so that the next operations meet the rest of
     /// its copy.
-    pub(super) async fn await_copy_start(&mut self, topic: usize, broker: u32) {
+    pub(super) async fn await_copy_start(
+        &mut self,
+        topic: usize,
+        broker: u32,
+        congestion: Congestion,
+    ) {
         let model = &self.topics[topic];
         let log_end = model.partitions[0].records.len() as u64;
         if log_end == 0 {
@@ -59,6 +70,7 @@ impl Run {
             path,
             log_end,
             started_tx,
+            congestion,
         ));
         self.reach("a new replica copies records", started_rx.await.is_ok());
     }
@@ -102,15 +114,16 @@ impl Run {
         Ok(records)
     }
 
-    pub(super) async fn toggle_replica(&self, topic: usize) -> Result<()> {
+    pub(super) async fn toggle_replica(&mut self, topic: usize) -> Result<()> {
         self.caller.await_health().await?;
         let described = self.caller.get(self.via, &self.path(topic)).await?;
         let is_spare = items(&described["partitions"]).iter().all(|partition| {
             let replicas = ids_of(&partition["replicas"]);
             replicas.contains(&self.via) && replicas.len() > 2 + items(&partition["removing"]).len()
         });
-        let path = format!("{}/replicas/{}", self.path(topic), self.via);
-        self.switch(&path, !is_spare).await
+        let method = if is_spare { "DELETE" } else { "POST" };
+        let operation = format!("{method} {}/replicas/{}", self.path(topic), self.via);
+        self.change_replicas(topic, &operation, NO_BODY).await
     }
 
     pub(super) async fn move_partition(
@@ -237,6 +250,7 @@ async fn watch_copy(
     path: String,
     log_end: u64,
     started: oneshot::Sender<()>,
+    _congestion: Congestion,
 ) -> bool {
     let began = Instant::now();
     let mut started = Some(started);

@@ -285,6 +285,7 @@ impl Run {
                 self.exceed_quota(topic, protocol, grows).await
             }
             Action::Restart { kill } => self.restart(kill).await,
+            Action::FailStart { failure, kill } => self.fail_start(failure, kill).await,
             Action::BackUpAndRestore => self.back_up_and_restore().await,
             Action::AwaitMirror => self.await_mirror().await,
             Action::StopMirror => {

@@ -6,7 +6,7 @@ use super::operation::{Action, Ending, Operation, Protocol, Verdict};
 use super::record::{Headers, Key, Payload, Sample};
 use super::run::{ATTEMPTS_MAX, Run, TOPICS};
 use super::state::Job;
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use pubsub_core::kafka::Api;
 use pubsub_tests::kafka::request::{NOT_LEADER, Request};
 use pubsub_tests::kafka::share::{ACCEPT, REJECT, RELEASE, ShareFetch};
@@ -128,7 +128,7 @@ impl Run {
     }
 
     /// Acquires records in a new share session, and acknowledges each. Does nothing unless the
-    /// topic has one partition.
+    /// topic has one partition, and Kafka has the verdict.
     pub(super) async fn share(
         &mut self,
         topic: usize,
@@ -148,7 +148,7 @@ impl Run {
             Verdict::Done => ACCEPT,
             Verdict::Retry => RELEASE,
             Verdict::Dead => REJECT,
-            Verdict::Back | Verdict::Snooze => bail!("Kafka has no acknowledgement {verdict:?}"),
+            Verdict::Back | Verdict::Snooze => return Ok(()),
         };
         let model = &self.topics[topic];
         let group = model.queues[queue].group.clone();

@@ -1,13 +1,14 @@
 //! The model test's operations that read with filters, tokens for end users and selectors, and the
 //! scripted sequence that combines them with recreated topics, added partitions and a purge.
 
-use super::caller::{items, until};
+use super::caller::until;
 use super::operation::{Action, Ending, Operation, Protocol};
 use super::record::{Expected, Headers, Key, Payload, Sample};
 use super::run::{Run, TOPICS};
 use super::state::{Position, position_of};
 use anyhow::{Context, Result, ensure};
 use pubsub_tests::cluster::await_condition::scaled;
+use pubsub_tests::http::items;
 use pubsub_tests::kafka::transactions::Version;
 use pubsub_tests::sse::EventStream;
 use serde_json::{Value, json};

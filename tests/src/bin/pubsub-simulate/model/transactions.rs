@@ -1,6 +1,7 @@
 //! One transactional producer, whose transaction stays open during other operations.
 
 use super::caller::NO_BODY;
+use super::lost_jobs::Undecided;
 use super::operation::{Ending, Protocol};
 use super::record::{Expected, Sample, Visibility};
 use super::run::{Run, TOPICS};
@@ -46,6 +47,15 @@ impl Run {
         Ok((producer, version))
     }
 
+    /// A new coordinator takes a transaction's age from the wall clock. If that was wrong by more
+    /// than the timeout, it may have aborted the transaction at a time that the model does not know.
+    fn check_code(&self, request: &str, code: i16) -> Result<()> {
+        let may_expire = self.caller.faults.largest_clock_jump_ms() >= i64::from(TIMEOUT_MS);
+        ensure!(!(may_expire && FENCED.contains(&code)), Undecided);
+        ensure!(code == 0, "{request} returned error code {code}");
+        Ok(())
+    }
+
     /// Writes records in the transaction. Also commits a consumer group offset in the transaction,
     /// unless `pick` is a multiple of 3. `pick` is an arbitrary number that selects the partitions
     /// and the offset.
@@ -82,10 +92,7 @@ impl Run {
             let (code, offset) = producer
                 .produce(&name, partition.try_into()?, &sent)
                 .await?;
-            ensure!(
-                code == 0,
-                "Produce in a transaction returned error code {code}"
-            );
+            self.check_code("Produce in a transaction", code)?;
             self.append_batch(topic, (partition, offset.try_into()?), batch)?;
             self.transaction.partitions.insert((topic, partition));
         }
@@ -109,7 +116,7 @@ impl Run {
                 metadata: &metadata,
             };
             let code = producer.commit_with(commit).await?;
-            ensure!(code == 0, "TxnOffsetCommit returned error code {code}");
+            self.check_code("TxnOffsetCommit", code)?;
             self.transaction
                 .offsets
                 .insert((topic, partition), (offset + 1, metadata));
@@ -130,8 +137,14 @@ impl Run {
             return Ok(());
         };
         match ending {
-            Ending::Commit => producer.commit().await?,
-            Ending::Abort => producer.abort().await?,
+            Ending::Commit => {
+                self.check_code("EndTxn", producer.end(true).await?)?;
+                producer.await_state("CompleteCommit").await?;
+            }
+            Ending::Abort => {
+                self.check_code("EndTxn", producer.end(false).await?)?;
+                producer.await_state("CompleteAbort").await?;
+            }
             Ending::Evict => {
                 let operation = format!("POST /admin/transactions/{}/abort", producer.id);
                 self.caller.call(self.via, &operation, NO_BODY).await?;

@@ -4,12 +4,13 @@
 //! - Under a lasting fault of one broker, service resumes in the promised time.
 //! - Health is not `ok` while clients keep failing.
 
-use super::caller::{NO_BODY, items, until};
+use super::caller::{NO_BODY, until};
 use super::faults::Fault;
 use super::run::{Run, TOPICS};
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::join_all;
 use pubsub_tests::cluster::ids_of;
+use pubsub_tests::http::items;
 use pubsub_tests::simulation;
 use serde_json::{Value, json};
 use std::time::Duration;

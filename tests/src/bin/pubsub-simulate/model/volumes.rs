@@ -1,6 +1,7 @@
 //! Operations on the brokers' volumes. Pubsub survives the loss or corruption of one, so only a
 //! healthy cluster loses one, and all later damage goes to a broker that may be corrupt already.
 
+use super::faults::{Congestion, Fault};
 use super::operation::Ending;
 use super::run::{Run, TOPICS};
 use super::state::Topic;
@@ -10,6 +11,7 @@ use anyhow::Result;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use pubsub_tests::cluster::ids_of;
+use pubsub_tests::simulation::{self, Failure};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -37,7 +39,8 @@ impl Run {
         self.caller.faults.while_stopped(&[broker], wipe).await?;
 
         if replicas.contains(&broker) {
-            self.await_copy_start(topic, broker).await;
+            self.await_copy_start(topic, broker, Congestion::start())
+                .await;
         }
         Ok(())
     }
@@ -82,6 +85,19 @@ impl Run {
         eprintln!("          byte {at} of {}", path.display());
         let file = File::options().write(true).open(path)?;
         Ok(file.write_all_at(&[byte ^ (1 << (pick / 7 % 8))], at as u64)?)
+    }
+
+    /// Starts in a healthy cluster, where the broker has the most ways to respond to the failure.
+    pub(super) async fn fail_start(&self, failure: Failure, kill: bool) -> Result<()> {
+        if !simulation::is_active() {
+            return Ok(());
+        }
+        self.caller.await_health().await?;
+        let fault = Fault::IoErrors {
+            failure,
+            restarts: false,
+        };
+        self.caller.faults.restart_with(self.via, kill, fault).await
     }
 
     async fn expendable_broker(&self) -> Result<Option<u32>> {

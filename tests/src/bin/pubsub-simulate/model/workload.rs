@@ -3,23 +3,19 @@
 //! Each seed enables a few features, settings and faults. With all of them at once, no two would
 //! meet often enough to interact.
 
-use super::choices::{Choices, Choose};
+use super::choices::{Choices, Choose, Phrase};
 use super::faults::Fault;
-use super::operation::{Action, Operation, Protocol, Verdict, Victim};
+use super::operation::{Action, Protocol, Verdict};
 use super::plan::{Plan, Setup};
-use super::record::Payload;
+use super::record::{Payload, Sample};
 use pubsub_tests::simulation::{Failure, FileCall};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 const OPERATIONS_MIN: usize = 80;
-/// Each costly operation takes as much real time as all the others together.
-const COSTLY_MAX: usize = 2;
-
-/// Generates a short run of related operations. Independent random steps would rarely reach the
-/// states in which features interact.
-type Phrase = Choose<Vec<Operation>>;
+/// The limit for the sum of a plan's costs; see [`cost`].
+const COST_MAX: usize = 6;
 
 struct Feature {
     /// How likely a seed is to enable the feature, compared with the others in its list.
@@ -250,6 +246,7 @@ const TRANSACTIONS: Feature = Feature {
 const COMPACTION: Feature = Feature {
     weight: 10,
     enable: |c| {
+        c.keys = c.one_of(&[6, 12, 24]);
         c.setup.tombstone_ms = c.rng.random_ratio(5, 6).then_some(500);
         c.setup.compaction_lag_ms = c.rng.random_ratio(1, 4).then_some(1_000);
         if c.rng.random_ratio(3, 4) {
@@ -274,6 +271,25 @@ const COMPACTION: Feature = Feature {
                 .collect()
         },
         |c| vec![c.disruption(), c.change_keys(), c.change_keys(), c.wait()],
+        |c| {
+            vec![
+                c.change_keys(),
+                c.rewrite_key(),
+                c.change_keys(),
+                c.wait(),
+                c.wait(),
+            ]
+        },
+        |c| {
+            let samples = c.key_changes();
+            vec![
+                c.transact_all(samples),
+                c.change_keys(),
+                c.change_keys(),
+                c.end(),
+                c.wait(),
+            ]
+        },
     ],
 };
 
@@ -361,12 +377,11 @@ const RESTARTS: Feature = Feature {
     phrases: &[
         |c| vec![c.restart()],
         |c| {
-            vec![c.with(|c| Action::Disturb {
-                fault: start_error(c),
-                victim: Victim::Via,
-                after_ms: 0,
-                lasts_ms: 500,
-            })]
+            let start = |c: &mut Choices| Action::FailStart {
+                failure: start_failure(c),
+                kill: c.rng.random(),
+            };
+            vec![c.with(start), c.with(start)]
         },
     ],
 };
@@ -374,6 +389,7 @@ const RESTARTS: Feature = Feature {
 const REPLICAS: Feature = Feature {
     weight: 8,
     enable: |c| {
+        c.allow_copies();
         c.disruptions
             .extend([Choices::set_replication_factor, Choices::elect])
     },
@@ -395,11 +411,18 @@ const REPLICAS: Feature = Feature {
                 c.on(Action::CancelMoves),
             ]
         },
-        |c| c.replace_replica(Choices::disruption),
         |c| {
+            let fewer = c.on(Action::SetReplicationFactor(2));
+            let more = c.on(Action::SetReplicationFactor(3));
+            [vec![fewer], c.meanwhile(), vec![more], c.during_copy()].concat()
+        },
+        |c| {
+            let toggle = c.on(Action::ToggleReplica);
             [
-                c.replace_replica(Choices::elect),
-                c.replace_replica(Choices::elect),
+                vec![toggle.clone(), c.disruption()],
+                c.meanwhile(),
+                vec![toggle],
+                c.during_copy(),
             ]
             .concat()
         },
@@ -417,15 +440,18 @@ const DRAINS: Feature = Feature {
 };
 
 const LOST_VOLUMES: Feature = Feature {
-    weight: 4,
-    enable: |_| {},
+    weight: 6,
+    enable: Choices::allow_copies,
     phrases: &[|c| {
-        let meanwhile = c.one_of(&[Choices::disruption, Choices::elect]);
-        vec![
-            c.on(Action::ReplaceVolume),
-            meanwhile(c),
-            c.on(Action::ReadReplicas),
-        ]
+        // One broker, or several in turn, as when a pool of nodes is replaced.
+        let mut replacement = c.on(Action::ReplaceVolume);
+        let mut operations = Vec::new();
+        for _ in 0..c.rng.random_range(1..=3) {
+            operations.push(replacement.clone());
+            operations.extend(c.during_copy());
+            replacement.via = replacement.via % c.setup.brokers + 1;
+        }
+        operations
     }],
 };
 
@@ -446,27 +472,24 @@ const SNAPSHOTS: Feature = Feature {
     weight: 3,
     // A rollback matters most to whoever remembers what came after the snapshot.
     enable: |c| c.setup.has_standby |= c.rng.random_ratio(2, 3),
-    phrases: &[
-        |c| vec![c.on(Action::Snapshot)],
-        |c| {
-            let worker = c.one_of(&[
-                &Action::StopMirror,
-                &Action::StopMirror,
-                &Action::StartMirror,
-            ]);
-            vec![
-                c.on(Action::AwaitMirror),
-                c.on(worker.clone()),
-                c.on(Action::RollBack),
-            ]
-        },
-    ],
+    phrases: &[|c| {
+        let mut operations = vec![c.on(Action::Snapshot)];
+        operations.extend(c.meanwhile());
+        operations.push(c.on(Action::AwaitMirror));
+        if c.rng.random_ratio(2, 3) {
+            operations.push(c.on(Action::StopMirror));
+        }
+        operations.push(c.on(Action::RollBack));
+        operations.extend(c.client_phrase());
+        operations.extend(c.meanwhile());
+        operations
+    }],
 };
 
 const BACKUPS: Feature = Feature {
     weight: 3,
     enable: |c| c.disruptions.push(|c| c.on(Action::BackUpAndRestore)),
-    phrases: &[|c| vec![c.on(Action::BackUpAndRestore)]],
+    phrases: &[|c| vec![c.publish(), c.disruption(), c.on(Action::BackUpAndRestore)]],
 };
 
 const MIRRORING: Feature = Feature {
@@ -509,7 +532,10 @@ const SUDDEN_FAULTS: &[Choose<Fault>] = &[
     |_| Fault::PowerLoss,
     |_| Fault::Blackout,
     |_| Fault::KillDiscovery,
-    start_error,
+    |c| Fault::IoErrors {
+        failure: start_failure(c),
+        restarts: true,
+    },
     |c| Fault::ClockJump {
         ms: c.one_of(&[-7_200_000, -10_000, 10_000, 7_200_000]),
     },
@@ -549,24 +575,24 @@ const FILE_CALLS: &[FileCall] = &[
     FileCall::Rename,
 ];
 
-/// Restarts a broker, and fails one call of its start. Most of those are reads.
-fn start_error(c: &mut Choices) -> Fault {
+/// Fails one call of a broker's start. Most of those are reads.
+fn start_failure(c: &mut Choices) -> Failure {
     let call = c.one_of(FILE_CALLS);
-    let skip = c.magnitude(if call == FileCall::Read { 10 } else { 5 });
-    Fault::IoErrors {
-        failure: Failure {
-            call,
-            skip,
-            count: 1,
-        },
-        restarts: true,
+    let skip = match call {
+        FileCall::Read => c.magnitude(10) + c.rng.random_range(0..64),
+        FileCall::Open | FileCall::Write | FileCall::Sync | FileCall::Rename => c.magnitude(5),
+    };
+    Failure {
+        call,
+        skip,
+        count: 1,
     }
 }
 
 pub(crate) fn plan(seed: u64) -> Plan {
     let mut c = choices(seed);
     c.setup = Setup {
-        brokers: c.one_of(&[1, 3, 3, 3, 3, 3, 3, 5]),
+        brokers: c.one_of(&[1, 1, 3, 3, 3, 3, 3, 3, 3, 5]),
         worker_threads: c.one_of(&[1, 1, 2]),
         segment_bytes: c.one_of(&[4_096, 16_384, 16_384, 32_768, 1 << 20, 64 << 20]),
         is_encrypted: c.rng.random_ratio(1, 4),
@@ -576,8 +602,8 @@ pub(crate) fn plan(seed: u64) -> Plan {
         ..c.setup
     };
 
-    let mut uses = enable_some(&mut c, USES);
-    uses.push(&RECORDS);
+    let uses = enable_some(&mut c, USES);
+    c.uses.extend(uses.iter().map(|feature| feature.phrases));
     let changes = enable_some(&mut c, CHANGES);
     let fault_count = c.rng.random_range(0..=3);
     let faults = [SUDDEN_FAULTS, PARTIAL_FAULTS].concat();
@@ -591,20 +617,28 @@ pub(crate) fn plan(seed: u64) -> Plan {
     c.setup.tombstone_ms.take_if(|_| c.setup.has_standby);
 
     let mut operations = std::mem::take(&mut c.opening);
+    // Most operations act on the same state, so that they interact.
+    let topics = c.one_of(&[[0, 0, 0], [0, 0, 1]]);
     while operations.len() < OPERATIONS_MIN {
-        // Most operations act on the same state, so that they interact.
-        (c.topic, c.queue) = (c.one_of(&[0, 0, 0, 1]), c.one_of(&[0, 0, 1]));
-        let features = c.one_of(&[&uses, &uses, &changes]);
-        let feature = c.one_of(features);
-        operations.extend(c.one_of(feature.phrases)(&mut c));
+        (c.topic, c.queue) = (c.one_of(&topics), c.one_of(&[0, 0, 1]));
+        if c.rng.random_ratio(1, 3) {
+            let feature = c.one_of(&changes);
+            operations.extend(c.one_of(feature.phrases)(&mut c));
+        } else {
+            operations.extend(c.client_phrase());
+        }
     }
 
     // Keep the last costly operations, which meet the most state.
-    let mut costly = operations.iter().filter(|it| is_costly(&it.action)).count();
+    let mut total: usize = operations.iter().map(|it| cost(&it.action)).sum();
     operations.retain(|it| {
-        let is_excess = costly > COSTLY_MAX && is_costly(&it.action);
-        costly -= usize::from(is_excess);
-        !is_excess
+        let excess = if total > COST_MAX {
+            cost(&it.action)
+        } else {
+            0
+        };
+        total -= excess;
+        excess == 0
     });
 
     for _ in 0..2 * fault_count {
@@ -651,14 +685,20 @@ pub(crate) fn tours() -> Vec<Plan> {
     tours.map(tour).into()
 }
 
-fn is_costly(action: &Action) -> bool {
-    if let Action::Publish { samples, .. } = action {
-        return matches!(
-            samples[0].1,
+/// Returns roughly how much real time an action takes. A plan's cheap actions take 3 together.
+fn cost(action: &Action) -> usize {
+    let is_large = |sample: &Sample| {
+        matches!(
+            sample.1,
             Payload::ManyZeros | Payload::MaximumSize | Payload::Huge
-        );
+        )
+    };
+    match action {
+        Action::Publish { samples, .. } if samples.iter().any(is_large) => 4,
+        Action::Endure { .. } => 3,
+        Action::ReplaceVolume => 1,
+        _ => 0,
     }
-    matches!(action, Action::ReplaceVolume | Action::Endure { .. })
 }
 
 fn choices(seed: u64) -> Choices {
@@ -670,7 +710,9 @@ fn choices(seed: u64) -> Choices {
         },
         faults: Vec::new(),
         disruptions: Vec::new(),
+        uses: vec![RECORDS.phrases],
         opening: Vec::new(),
+        keys: 12,
         topic: 0,
         queue: 0,
     }
