@@ -30,11 +30,17 @@ impl Run {
             let model = &self.topics[topic];
             let known = model.queues[queue].jobs.get(&position);
             let is_deleted = position.1 < model.partitions[position.0].start;
-            if is_deleted || matches!(known, Some(Job::InFlight { .. })) {
+            let is_in_flight = found["state"] == "in_flight";
+            if matches!(known, Some(Job::InFlight { .. })) || (is_deleted && !is_in_flight) {
                 continue;
             }
 
-            if found["state"] == "in_flight" {
+            if is_deleted {
+                // The broker failed before it found the record missing, so the job would time out.
+                let receipt = self.find_receipt(topic, queue, position).await?;
+                self.report(topic, queue, json!({"done": [receipt]}))
+                    .await?;
+            } else if is_in_flight {
                 let receipt = self.find_receipt(topic, queue, position).await?;
                 let attempt = found["attempts"].as_u64().context("no attempts")?;
                 self.topics[topic]
