@@ -616,10 +616,11 @@ pub(crate) fn plan(seed: u64) -> Plan {
     c.setup.has_concurrent_clients &= !c.setup.is_authenticated;
     c.setup.tombstone_ms.take_if(|_| c.setup.has_standby);
 
+    let burdens = burdens(&c.setup);
     let mut operations = std::mem::take(&mut c.opening);
     // Most operations act on the same state, so that they interact.
     let topics = c.one_of(&[[0, 0, 0], [0, 0, 1]]);
-    while operations.len() < OPERATIONS_MIN {
+    while operations.len() < OPERATIONS_MIN / burdens.max(1) {
         (c.topic, c.queue) = (c.one_of(&topics), c.one_of(&[0, 0, 1]));
         if c.rng.random_ratio(1, 3) {
             let feature = c.one_of(&changes);
@@ -630,10 +631,10 @@ pub(crate) fn plan(seed: u64) -> Plan {
     }
 
     // Keep the last costly operations, which meet the most state.
-    let mut total: usize = operations.iter().map(|it| cost(&it.action)).sum();
+    let mut total: usize = operations.iter().map(|it| cost(&it.action, burdens)).sum();
     operations.retain(|it| {
         let excess = if total > COST_MAX {
-            cost(&it.action)
+            cost(&it.action, burdens)
         } else {
             0
         };
@@ -685,8 +686,15 @@ pub(crate) fn tours() -> Vec<Plan> {
     tours.map(tour).into()
 }
 
+/// Counts the settings that each about double the real time of a virtual second.
+fn burdens(setup: &Setup) -> usize {
+    usize::from(setup.brokers > 3)
+        + usize::from(setup.has_standby)
+        + usize::from(setup.has_concurrent_clients)
+}
+
 /// Returns roughly how much real time an action takes. A plan's cheap actions take 3 together.
-fn cost(action: &Action) -> usize {
+fn cost(action: &Action, burdens: usize) -> usize {
     let is_large = |sample: &Sample| {
         matches!(
             sample.1,
@@ -696,6 +704,8 @@ fn cost(action: &Action) -> usize {
     match action {
         Action::Publish { samples, .. } if samples.iter().any(is_large) => 4,
         Action::Endure { .. } => 3,
+        // The new volume waits half a minute for its vote.
+        Action::ReplaceVolume if burdens > 0 => 4,
         Action::ReplaceVolume => 1,
         _ => 0,
     }
