@@ -1,5 +1,6 @@
 //! The current OpenAPI description offers everything that the released one did.
 
+use pubsub_tests::http::items;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,10 +19,6 @@ fn document(file: &str) -> Value {
 
 fn members(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
     object.as_object().into_iter().flatten()
-}
-
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
 fn offer(document: &Value) -> Offer {
