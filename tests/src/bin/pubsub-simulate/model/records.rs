@@ -493,15 +493,19 @@ impl Run {
                 (all, found)
             } else {
                 let mut client = self.caller.kafka_client(next_broker());
-                client.read_committed(&model.name, partition, start).await?
+                // This client does its own retries, so its errors are final.
+                match client.read_committed(&model.name, partition, start).await {
+                    Ok(read) => read,
+                    Err(error) => return Ok(Err(error)),
+                }
             };
             ensure!(
                 self.was_calm || found >= end,
                 "they end at {found}, not {end}"
             );
-            Ok((all, found))
+            Ok(Ok((all, found)))
         });
-        let (all, found) = read.await?;
+        let (all, found) = read.await??;
         ensure!(
             found == end,
             "the last stable offset of {}/{partition} is {found}, not {end}",
