@@ -1,6 +1,7 @@
 //! `pubsub mirror`: keeps a read-only copy of topics in a standby cluster, and switches over to it.
 
 mod cluster;
+mod compare;
 mod content;
 mod copier;
 mod delayed;
@@ -9,6 +10,7 @@ mod kafka;
 mod late_writes;
 mod plan;
 mod promote;
+mod retention;
 mod selection;
 mod source;
 mod status;

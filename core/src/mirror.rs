@@ -4,6 +4,7 @@
 //! (`pubsub mirror run`) fills it. Every worker claims a new *generation* of the topic and names it
 //! in each write, so that the writes of earlier workers are rejected.
 
+pub mod comparison;
 pub mod delayed;
 pub mod described;
 pub mod wire;

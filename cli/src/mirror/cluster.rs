@@ -4,7 +4,7 @@
 //! leave a hung broker early. Changes of modes and of state are not: a broker that only paused
 //! would apply an abandoned change after newer ones.
 
-use super::content::{End, GroupState, Page, SourceTopic, SourceTopics};
+use super::content::{End, GroupState, Page, SourceTopic, SourceTopics, only};
 use crate::connection::Connection;
 use crate::exit::Failure;
 use bytes::Bytes;
@@ -181,8 +181,28 @@ impl Cluster {
             bytes_max,
             wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
         };
-        let pages = self.export(&export).await?.into_iter();
-        Ok(pages.map(|(head, body)| page(head?, body)).collect())
+        let (pages, was_retried) = self.export(&export).await?;
+        let pages = pages.into_iter();
+        Ok(pages
+            .map(|(head, body)| page(head?, body, was_retried))
+            .collect())
+    }
+
+    /// Reads one partition without waiting.
+    pub(super) async fn page(
+        &self,
+        topic: &TopicName,
+        partition: u32,
+        from: Offset,
+        bytes_max: usize,
+    ) -> Outcome<Page> {
+        let position = Position {
+            topic: topic.clone(),
+            topic_id: None,
+            partition,
+            from,
+        };
+        only(self.read(vec![position], bytes_max, Duration::ZERO).await)
     }
 
     pub(super) async fn ends(
@@ -198,15 +218,19 @@ impl Cluster {
             offset: head.end,
             is_final: head.is_final,
         };
-        let pages = self.export(&export).await?.into_iter();
+        let pages = self.export(&export).await?.0.into_iter();
         Ok(pages.map(|(head, _)| head.map(end)).collect())
     }
 
-    async fn export(&self, export: &Export) -> Result<Vec<(Outcome<Exported>, Bytes)>, Failure> {
+    /// Also returns whether the request was retried.
+    async fn export(
+        &self,
+        export: &Export,
+    ) -> Result<(Vec<(Outcome<Exported>, Bytes)>, bool), Failure> {
         let request = post("/mirror/export").json(export).probed();
         let answer = self.client.transport().send(request).await?;
         let pages = unframe(answer.body.clone()).ok_or_else(malformed)?;
-        one_each(pages, export.positions.len())
+        Ok((one_each(pages, export.positions.len())?, answer.retries > 0))
     }
 
     /// Extends the logs of mirrors, and returns the committed end of each.
@@ -317,7 +341,7 @@ fn post(path: &'static str) -> Request {
     Request::new(Method::POST, path).held_for(TIMEOUT)
 }
 
-fn page(head: Exported, mut body: Bytes) -> Outcome<Page> {
+fn page(head: Exported, mut body: Bytes, was_retried: bool) -> Outcome<Page> {
     let mut batches = Vec::new();
     while !body.is_empty() {
         let batch = Batch::decode(body.clone()).map_err(|error| error.to_string())?;
@@ -329,6 +353,7 @@ fn page(head: Exported, mut body: Bytes) -> Outcome<Page> {
         next: head.next,
         log_start: head.log_start,
         end: head.end,
+        was_retried,
     })
 }
 

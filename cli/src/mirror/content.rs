@@ -1,9 +1,10 @@
 //! What a source returns.
 
+use crate::exit::Failure;
 use pubsub_core::backup::Progress;
 use pubsub_core::ids::{GroupId, Offset, TopicName};
 use pubsub_core::mirror::Status;
-use pubsub_core::mirror::wire::TopicSettings;
+use pubsub_core::mirror::wire::{Outcome, TopicSettings};
 use pubsub_core::record::Batch;
 use pubsub_core::wire::work::WorkSettings;
 
@@ -33,6 +34,8 @@ pub(super) struct Page {
     pub(super) log_start: Offset,
     /// As in [`End::offset`].
     pub(super) end: Offset,
+    /// Whether attempts of the read failed, so that the source may have restarted.
+    pub(super) was_retried: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -50,4 +53,17 @@ pub(super) struct GroupState {
     pub(super) queues: Vec<(GroupId, WorkSettings)>,
     /// Each group's selectors with their defaults, oldest first.
     pub(super) selectors: Vec<(GroupId, WorkSettings)>,
+}
+
+/// Gives the failure of a whole request to each of its `count` items.
+pub(super) fn each<T>(result: Result<Vec<Outcome<T>>, Failure>, count: usize) -> Vec<Outcome<T>> {
+    result.unwrap_or_else(|failure| {
+        let failed = |_| Err(failure.message().to_owned());
+        (0..count).map(failed).collect()
+    })
+}
+
+pub(super) fn only<T>(result: Result<Vec<Outcome<T>>, Failure>) -> Outcome<T> {
+    let first = each(result, 1).pop();
+    first.unwrap_or_else(|| Err("the response is empty".to_owned()))
 }

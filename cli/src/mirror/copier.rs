@@ -4,17 +4,16 @@
 //! and imports the result while it reads the next. A partition that fails pauses alone.
 
 use super::cluster::Cluster;
-use super::content::Page;
+use super::compare::{Logs, check_end};
+use super::content::{Page, each};
 use super::plan::{Link, Plan};
 use super::source::Source;
-use crate::exit::Failure;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::{join, join_all};
 use pubsub_core::backup::IMPORT_BATCHES_MAX;
 use pubsub_core::ids::Offset;
-use pubsub_core::mirror::wire::{Extension, ITEMS_MAX, Import, Outcome, Position};
-use pubsub_core::record::Batch;
+use pubsub_core::mirror::wire::{Extension, ITEMS_MAX, Import, Outcome};
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -37,6 +36,10 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long a lane sleeps if all its partitions pause.
 const IDLE_PAUSE: Duration = Duration::from_millis(100);
 
+/// If two consecutive reads take longer than this, the source may have been restarted from an older
+/// volume between them, although neither has failed.
+const INTERRUPTION_MIN: Duration = Duration::from_secs(2);
+
 /// The number of partitions that a lane compares with the source concurrently.
 const CHECKS_AT_ONCE: usize = 16;
 
@@ -51,7 +54,8 @@ pub(super) struct Slot<'a> {
     pub(super) error: RefCell<Option<String>>,
     /// Whether `error` says that the logs differ.
     pub(super) has_diverged: Cell<bool>,
-    /// Whether a page was copied, so that the mirror has the log start that the source had then.
+    /// Whether a page was copied since the last pause, so that the mirror matches the source and
+    /// has the log start that the source had then.
     pub(super) has_page: Cell<bool>,
     /// Where the next read starts. `None` while the partition pauses.
     next: Cell<Option<Offset>>,
@@ -60,15 +64,24 @@ pub(super) struct Slot<'a> {
     /// Whether nothing was copied yet. What the source deleted until then does not count as expired.
     is_new: Cell<bool>,
     resume_at: Cell<Instant>,
+    /// When the last comparison or read began. `None` from an interruption to the next comparison.
+    matched_at: Cell<Option<Instant>>,
 }
 
 impl Slot<'_> {
     fn pause(&self, error: String) {
         self.next.set(None);
+        self.has_page.set(false);
         self.resume_at.set(Instant::now() + RETRY_PAUSE);
         let partition = self.partition;
         self.error
             .replace(Some(format!("partition {partition}: {error}")));
+    }
+
+    fn note_read(&self, began: Instant, page: &Page) {
+        let is_recent = |at: Instant| at.elapsed() < INTERRUPTION_MIN;
+        let continues = !page.was_retried && self.matched_at.get().is_some_and(is_recent);
+        self.matched_at.set(continues.then_some(began));
     }
 
     fn import(&self, from: Offset, next: Offset, log_start: Offset) -> Import {
@@ -98,6 +111,8 @@ pub(super) struct Copier<'a> {
     target: &'a Cluster,
     /// In the order of the plan's links.
     pub(super) slots: Vec<Slot<'a>>,
+    /// Set when reading continues after a failure.
+    pub(super) has_recovered: Cell<bool>,
 }
 
 impl<'a> Copier<'a> {
@@ -118,12 +133,14 @@ impl<'a> Copier<'a> {
                 log_start: Cell::new(0),
                 is_new: Cell::new(is_new),
                 resume_at: Cell::new(Instant::now()),
+                matched_at: Cell::new(None),
             }));
         }
         Self {
             source,
             target,
             slots,
+            has_recovered: Cell::new(false),
         }
     }
 
@@ -139,6 +156,9 @@ impl<'a> Copier<'a> {
     async fn run_lane(&self, mut slots: Vec<&Slot<'a>>) {
         let mut parts: Vec<Part<'_, 'a>> = Vec::new();
         loop {
+            futures::stream::iter(&parts)
+                .for_each_concurrent(CHECKS_AT_ONCE, |part| self.verify(part))
+                .await;
             // If a partition's previous import failed, what was read meanwhile does not fit.
             parts.retain(|part| part.slot.next.get().is_some());
             self.resume(&slots).await;
@@ -179,6 +199,9 @@ impl<'a> Copier<'a> {
         };
         match checked {
             Ok(end) => {
+                if slot.error.borrow().is_some() {
+                    self.has_recovered.set(true);
+                }
                 slot.copied.set(Some(end));
                 slot.next.set(Some(end));
                 slot.log_start.set(0);
@@ -187,36 +210,34 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Checks that the source has the mirror's last record, unless it has deleted that record.
+    /// Checks that the mirror, which ends at `end`, is a prefix of the source.
     async fn compare(&self, slot: &Slot<'a>, end: Offset) -> Outcome<()> {
-        let Some(last) = end.checked_sub(1) else {
-            return Ok(());
+        let began = Instant::now();
+        let logs = Logs {
+            source: self.source,
+            target: self.target,
+            link: slot.link,
+            partition: slot.partition,
         };
-        let there = slot.link.position(slot.partition, last);
-        let here = Position {
-            topic_id: None,
-            ..there.clone()
-        };
-        let (theirs, ours) = join(
-            self.source.read(vec![there], 1, Duration::ZERO),
-            self.target.read(vec![here], 1, Duration::ZERO),
-        )
-        .await;
-        let (theirs, ours) = (only(theirs)?, only(ours)?);
-        check_end(&theirs, end)?;
-
-        let differs = match (content_at(&theirs, last)?, content_at(&ours, last)?) {
-            (Some(theirs), Some(ours)) => theirs != ours,
-            (Some(_), None) => {
-                !slot.link.is_compacted && (ours.log_start..ours.next).contains(&last)
-            }
-            (None, _) => false,
-        };
-        if differs {
+        if let Some(offset) = logs.difference(end).await? {
             slot.has_diverged.set(true);
-            return Err(format!("offset {last} differs from the source"));
+            return Err(format!("offset {offset} differs from the source"));
         }
+
+        slot.matched_at.set(Some(began));
         Ok(())
+    }
+
+    /// Pauses a partition whose source was replaced during an interruption. This must precede the
+    /// import, whose records would hide the difference from every later comparison.
+    async fn verify(&self, part: &Part<'_, 'a>) {
+        let slot = part.slot;
+        if slot.next.get().is_some()
+            && slot.matched_at.get().is_none()
+            && let Err(error) = self.compare(slot, part.import.extension.from).await
+        {
+            slot.pause(error);
+        }
     }
 
     async fn read<'s>(&self, slots: &[&'s Slot<'a>]) -> Vec<Part<'s, 'a>> {
@@ -235,15 +256,22 @@ impl<'a> Copier<'a> {
         // A promotion waits for each partition's first page, even if it has no records.
         let has_pages = active.iter().all(|(slot, _)| slot.has_page.get());
         let wait = if has_pages { READ_WAIT } else { Duration::ZERO };
+        let began = Instant::now();
         let read = self.source.read(positions.collect(), READ_BYTES, wait);
         let pages = each(read.await, active.len());
+        if pages.iter().flatten().any(|page| page.was_retried) {
+            self.has_recovered.set(true);
+        }
 
         let mut parts = Vec::new();
         for ((slot, from), page) in active.into_iter().zip(pages) {
             match page.and_then(|page| check_end(&page, from).map(|()| page)) {
                 // The import that ran meanwhile has failed.
                 Ok(_) if slot.next.get().is_none() => {}
-                Ok(page) => parts.extend(part_of(slot, from, page)),
+                Ok(page) => {
+                    slot.note_read(began, &page);
+                    parts.extend(part_of(slot, from, page));
+                }
                 Err(error) => slot.pause(error),
             }
         }
@@ -329,55 +357,4 @@ fn note_imported(slot: &Slot<'_>, extension: Extension) {
     if slot.next.get().is_some() {
         slot.error.replace(None);
     }
-}
-
-/// A shorter source is not taken as a difference at once, because a former leader may have
-/// responded. If the source has lost records, the comparison fails once it has grown again.
-fn check_end(page: &Page, mirror_end: Offset) -> Outcome<()> {
-    if page.end < mirror_end {
-        return Err(format!(
-            "the source ends at offset {}, before the mirror's {mirror_end}",
-            page.end
-        ));
-    }
-    Ok(())
-}
-
-/// A record's timestamp, key, headers and value.
-type Content = (i64, Option<Vec<u8>>, Vec<u8>, Vec<u8>);
-
-fn content_at(page: &Page, offset: Offset) -> Outcome<Option<Content>> {
-    let Some(first) = page.batches.first() else {
-        return Ok(None);
-    };
-    let dense = first.dense().map_err(|error| error.to_string())?;
-
-    // Kafka has no append time, so the one that its batches get can differ between two reads.
-    let forms = first.kafka_forms(offset..offset + 1);
-    let forms = forms.map_err(|error| error.to_string())?;
-    let kafka_ms = forms.first().map(|(_, form)| form.timestamp_ms);
-
-    let mut records = dense.iter().flat_map(Batch::records);
-    let found = records.find(|record| record.offset == offset);
-    Ok(found.map(|record| {
-        (
-            kafka_ms.unwrap_or(record.timestamp_ms),
-            record.key.map(<[u8]>::to_vec),
-            record.headers.to_vec(),
-            record.value.to_vec(),
-        )
-    }))
-}
-
-/// Gives the failure of a whole request to each of its `count` items.
-pub(super) fn each<T>(result: Result<Vec<Outcome<T>>, Failure>, count: usize) -> Vec<Outcome<T>> {
-    result.unwrap_or_else(|failure| {
-        let failed = |_| Err(failure.message().to_owned());
-        (0..count).map(failed).collect()
-    })
-}
-
-fn only<T>(result: Result<Vec<Outcome<T>>, Failure>) -> Outcome<T> {
-    let first = each(result, 1).pop();
-    first.unwrap_or_else(|| Err("the response is empty".to_owned()))
 }

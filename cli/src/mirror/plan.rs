@@ -7,6 +7,7 @@ use super::source::Source;
 use super::takeover::{Findings, Takeover};
 use crate::exit::Failure;
 use crate::output::list;
+use pubsub_core::control::kafka_settings::compaction_timing;
 use pubsub_core::control::mirrored_config;
 use pubsub_core::ids::{Offset, TopicName};
 use pubsub_core::mirror::wire::{
@@ -14,7 +15,7 @@ use pubsub_core::mirror::wire::{
     TopicSettings,
 };
 use pubsub_core::mirror::{CopyStatus, Mode, Origin, Predecessor, promotion_stamp};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
 
 /// A worker that was fenced claims a mirror again if nobody has reported for this many
@@ -24,7 +25,7 @@ const ABANDONED_MS: u64 = 60_000;
 /// Why a worker gives way. This is no fault.
 pub(super) const CLAIMED: &str = "another worker or a promotion has claimed the mirror";
 
-const FRESH_COPY: &str = "to copy the source again, delete the topic in the target";
+pub(super) const FRESH_COPY: &str = "to copy the source again, delete the topic in the target";
 const DELETED: &str = "the source's topic was deleted; delete the mirror too, or keep its records \
     with `pubsub mirror promote --force --topic NAME`";
 const UNCLEAN: &str = "the source allows unclean elections, which can give an offset to another \
@@ -51,7 +52,8 @@ pub(super) struct Link {
     /// 0 if the source has no modes, or was never frozen.
     pub(super) source_generation: u64,
     pub(super) partitions: u32,
-    pub(super) is_compacted: bool,
+    /// How long tombstones are kept, if compaction may have removed records.
+    pub(super) tombstone_ms: Option<i64>,
 }
 
 impl Link {
@@ -150,6 +152,8 @@ pub(super) struct Planner {
     claims: BTreeMap<TopicName, u64>,
     /// The mirrors whose records differ from the source's, with the place.
     pub(super) diverged: BTreeMap<TopicName, String>,
+    /// The mirrors that were seen compacted. Their gaps remain if compaction is turned off.
+    compacted: BTreeSet<TopicName>,
     findings: Findings,
 }
 
@@ -161,6 +165,7 @@ impl Planner {
             replication_factor,
             claims: BTreeMap::new(),
             diverged: BTreeMap::new(),
+            compacted: BTreeSet::new(),
             findings: Findings::default(),
         }
     }
@@ -259,7 +264,11 @@ impl Planner {
             if let Some(copy) = own.and_then(|own| own.mirror.copy.clone()) {
                 plan.reported.insert(topic.name.clone(), copy);
             }
-            plan.links.push(link(topic, generation));
+            if topic.settings.config.compact || own.is_some_and(|own| own.settings.config.compact) {
+                self.compacted.insert(topic.name.clone());
+            }
+            let is_compacted = self.compacted.contains(&topic.name);
+            plan.links.push(link(topic, generation, is_compacted));
         }
 
         for own in unmatched.into_values() {
@@ -282,6 +291,7 @@ impl Planner {
         let by_name: BTreeMap<_, _> = targets.topics.iter().map(|it| (&it.name, it)).collect();
         self.claims.retain(|name, _| by_name.contains_key(name));
         self.diverged.retain(|name, _| by_name.contains_key(name));
+        self.compacted.retain(|name| by_name.contains_key(name));
         self.findings.expire(Instant::now());
 
         if self.selection.is_open() {
@@ -483,14 +493,14 @@ fn update(generation: u64, topic: &SourceTopic, own: Option<&ListedTopic>) -> Op
     })
 }
 
-fn link(topic: &SourceTopic, generation: u64) -> Link {
+fn link(topic: &SourceTopic, generation: u64, is_compacted: bool) -> Link {
     Link {
         name: topic.name.clone(),
         generation,
         source_id: topic.id.clone(),
         source_generation: topic.mirror.generation,
         partitions: topic.settings.partitions,
-        is_compacted: topic.settings.config.compact,
+        tombstone_ms: is_compacted.then(|| compaction_timing(&topic.settings.config).tombstone_ms),
     }
 }
 

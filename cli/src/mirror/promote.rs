@@ -1,10 +1,11 @@
 //! `pubsub mirror promote` and `pubsub mirror unfreeze`.
 
 use super::cluster::{Cluster, for_each};
-use super::copier::each;
+use super::content::each;
 use super::groups::Ends;
 use super::late_writes;
 use super::plan::{Link, Plan, Planner, Role, next_generation, positions_of, stamp_of};
+use super::retention;
 use super::selection::Selection;
 use super::source::{Source, SourceArgs};
 use super::status::{ago, last_snapshot};
@@ -203,6 +204,7 @@ impl<'a> Planned<'a> {
         // Copy while the source still works. That shortens the outage, and finds faults early.
         if self.stage == Stage::CatchingUp {
             if self.worker.session(&plan, Goal::Snapshot).await.is_some() {
+                retention::check_log_starts(self.source, self.target, &plan.links).await?;
                 let is_kafka = self.source.is_kafka();
                 warn_of_omissions(&self.complete_plan().await?, is_kafka);
                 say(if is_kafka {

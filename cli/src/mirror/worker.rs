@@ -5,8 +5,8 @@
 //! output is missing.
 
 use super::cluster::Cluster;
-use super::content::{End, GroupState};
-use super::copier::{Copier, Slot, each};
+use super::content::{End, GroupState, each};
+use super::copier::{Copier, Slot};
 use super::delayed::Delayed;
 use super::groups::{self, Ends};
 use super::plan::{CLAIMED, Plan, Planner};
@@ -177,8 +177,7 @@ impl<'a> Worker<'a> {
         };
 
         // Only now, because the state may refer to a new partition or dead-letter topic.
-        self.note_diverged(session.copier);
-        if !self.plan().await?.is_like(session.plan) {
+        if !self.is_current(session).await? {
             return Ok(Round::PlanChanged);
         }
 
@@ -205,6 +204,10 @@ impl<'a> Worker<'a> {
         self.planner.selection.add_dead_letter_topics(&groups);
 
         let mut delayed = std::mem::take(&mut session.delayed);
+        // After a rollback, the cursors belong to another log.
+        if session.copier.has_recovered.take() {
+            delayed = Delayed::default();
+        }
         delayed
             .add_missing(self.source, self.target, &session.plan.links)
             .await?;
@@ -212,11 +215,20 @@ impl<'a> Worker<'a> {
         Ok(groups)
     }
 
-    fn note_diverged(&mut self, copier: &Copier<'_>) {
-        for slot in copier.slots.iter().filter(|it| it.has_diverged.get()) {
+    /// Plans again, and returns whether the session can continue.
+    async fn is_current(&mut self, session: &mut Session<'_>) -> Result<bool, Failure> {
+        let slots = session.copier.slots.iter();
+        let diverged: Vec<_> = slots.filter(|it| it.has_diverged.get()).collect();
+        if !self.plan().await?.is_like(session.plan) {
+            return Ok(false);
+        }
+
+        // A difference counts only now, because compaction may just have been turned on.
+        for slot in &diverged {
             let place = slot.error.borrow().clone().unwrap_or_default();
             self.planner.diverged.insert(slot.link.name.clone(), place);
         }
+        Ok(diverged.is_empty())
     }
 
     /// Returns the source's end for each slot, and notes the lags.

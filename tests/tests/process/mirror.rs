@@ -8,6 +8,7 @@ mod partial_faults;
 mod promotion;
 mod promotion_kills;
 mod redrives;
+mod rollbacks;
 mod stale;
 
 use anyhow::ensure;
@@ -15,6 +16,7 @@ use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::process::binary;
 use pubsub_tests::cluster::{Cluster, Settings};
 use pubsub_tests::http::{Answer, Content, Http};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::process::{Output, Stdio};
 use std::time::Duration;
@@ -55,6 +57,11 @@ fn run_command(source: &Cluster, target: &Cluster, topics: &str) -> Command {
 
 fn start_worker(source: &Cluster, target: &Cluster, topics: &str) -> Child {
     run_command(source, target, topics).spawn().unwrap()
+}
+
+fn signal(child: &Child, signal: Signal) {
+    let pid = Pid::from_raw(child.id().unwrap().cast_signed()).unwrap();
+    kill_process(pid, signal).unwrap();
 }
 
 async fn output(command: &mut Command) -> Output {
@@ -141,6 +148,19 @@ async fn await_field(cluster: &Cluster, path: &str, pointer: &str, expected: Val
 async fn await_committed(cluster: &Cluster, group: &str, offset: i64) {
     let path = format!("/groups/{group}");
     await_field(cluster, &path, "/partitions/0/committed", json!(offset)).await;
+}
+
+async fn await_problem(target: &Cluster, topic: &str, text: &str) {
+    eventually("the mirror reports the problem", WAIT_MAX, async || {
+        let described = get(target, &format!("/admin/topics/{topic}")).await?;
+        let copy = &described["mirror"]["copy"];
+        ensure!(
+            copy["problem"].to_string().contains(text),
+            "{topic}: {copy}"
+        );
+        Ok(())
+    })
+    .await;
 }
 
 /// Waits until both clusters return the same records, and returns them.

@@ -140,6 +140,7 @@ async fn pages_outside(
                 next: position.from.max(log_start),
                 log_start,
                 end,
+                was_retried: false,
             })
         }));
     }

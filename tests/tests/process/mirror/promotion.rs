@@ -3,7 +3,7 @@
 use super::{
     WAIT_MAX, assert_read_only, await_committed, await_copy, await_field, call, clusters, command,
     commit, create, done, get, one_broker, output, promote, publish, records, request, run_command,
-    start_worker, try_call,
+    signal, start_worker, try_call,
 };
 use anyhow::ensure;
 use bytes::Bytes;
@@ -14,12 +14,11 @@ use pubsub_tests::cluster::{Cluster, Settings};
 use pubsub_tests::http::{Content, Http};
 use pubsub_tests::kafka::batch::Record;
 use pubsub_tests::kafka::transactions::{Transactor, Version};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::process::Child;
 
 pub(super) const PARTITIONS: u32 = 3;
 
@@ -269,11 +268,6 @@ async fn an_abandoned_promotion_can_be_undone() {
 
     publish(&source, "timed", 0..1).await;
     await_pending(&source, 1).await;
-}
-
-fn signal(child: &Child, signal: Signal) {
-    let pid = Pid::from_raw(child.id().unwrap().cast_signed()).unwrap();
-    kill_process(pid, signal).unwrap();
 }
 
 /// Sends what a worker of the topic `t` might have had in flight.

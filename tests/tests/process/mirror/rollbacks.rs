@@ -1,0 +1,115 @@
+//! Clusters whose volumes go back in time.
+
+use super::{
+    WAIT_MAX, await_copy, await_field, await_problem, call, clusters, command, create, one_broker,
+    output, promote, publish, records, signal, start_worker,
+};
+use anyhow::ensure;
+use pubsub_tests::cluster::Cluster;
+use pubsub_tests::cluster::await_condition::{eventually, fault_lasts};
+use pubsub_tests::kafka::batch::Record;
+use pubsub_tests::kafka::transactions::{Transactor, Version};
+use rustix::process::Signal;
+use serde_json::json;
+use std::time::Duration;
+
+async fn while_stopped(cluster: &Cluster, change: fn(&Cluster, u32) -> anyhow::Result<()>) {
+    cluster.kill9(1);
+    change(cluster, 1).unwrap();
+    cluster.start_broker(1);
+    cluster.wait_ready().await;
+}
+
+async fn transact(cluster: &Cluster, topic: &str, commits: bool) {
+    let kafka = cluster.place(1).kafka;
+    let mut transactor = Transactor::init(kafka, topic, Version::One).await.unwrap();
+    let records = [Record::of("always the same")];
+    assert_eq!(transactor.produce(topic, 0, &records).await.unwrap().0, 0);
+    assert_eq!(transactor.end(commits).await.unwrap(), 0);
+}
+
+/// Publishes a record for each key, and waits until compaction has left `left` records.
+async fn compact(cluster: &Cluster, topic: &str, keys: &str, left: usize) {
+    let operation = format!("POST /topics/{topic}/publish");
+    for key in keys.chars() {
+        call(cluster, &operation, json!({"key": key, "value": 1})).await;
+    }
+    eventually("compaction has run", WAIT_MAX, async || {
+        ensure!(records(cluster, topic, 0).await?.len() == left);
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_of_the_source_stops_exactly_the_mirrors_that_differ() {
+    let (source, target) = clusters(one_broker).await;
+    for name in ["committed", "aborted", "purged"] {
+        create(&source, json!({"name": name})).await;
+    }
+    for name in ["compacted", "intact"] {
+        create(&source, json!({"name": name, "compact": true})).await;
+    }
+    publish(&source, "purged", 0..3).await;
+    compact(&source, "intact", "a", 1).await;
+    while_stopped(&source, Cluster::copy_volume).await;
+
+    transact(&source, "committed", true).await;
+    transact(&source, "aborted", true).await;
+    compact(&source, "compacted", "a", 1).await;
+    call(&source, "POST /admin/topics/purged/purge", json!({})).await;
+    let mut worker = start_worker(&source, &target, "*");
+    let has_snapshot = "/mirror/copy/has_snapshot";
+    await_field(&target, "/admin/topics/intact", has_snapshot, json!(true)).await;
+    worker.kill().await.unwrap();
+
+    while_stopped(&source, Cluster::roll_volume_back).await;
+    transact(&source, "committed", true).await;
+    transact(&source, "aborted", false).await;
+    compact(&source, "compacted", "bbc", 2).await;
+    compact(&source, "intact", "abc", 3).await;
+
+    for (topic, timeout, cause) in [
+        ("committed", "1m", "offset 0 differs"),
+        ("aborted", "1m", "offset 0 differs"),
+        ("compacted", "1m", "offset 0 differs"),
+        ("purged", "3s", "the mirror starts at offset 3"),
+    ] {
+        let arguments = ["promote", "--topic", topic, "--timeout", timeout];
+        let refused = output(&mut command(&source, &target, &arguments)).await;
+        let text = String::from_utf8_lossy(&refused.stderr);
+        assert!(
+            !refused.status.success() && text.contains(cause),
+            "{topic}: {text}"
+        );
+        call(
+            &target,
+            &format!("DELETE /admin/topics/{topic}"),
+            json!(null),
+        )
+        .await;
+    }
+    assert_eq!(
+        promote(&source, &target).await["topics"][0]["ends"],
+        json!([4])
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_that_never_saw_the_shorter_source_notices_its_rollback() {
+    let (source, target) = clusters(one_broker).await;
+    create(&source, json!({"name": "t"})).await;
+    while_stopped(&source, Cluster::copy_volume).await;
+    publish(&source, "t", 0..3).await;
+    let worker = start_worker(&source, &target, "t");
+    let copied = await_copy(&source, &target, "t", 0).await;
+
+    signal(&worker, Signal::STOP);
+    while_stopped(&source, Cluster::roll_volume_back).await;
+    publish(&source, "t", 100..105).await;
+    fault_lasts(Duration::from_secs(2)).await;
+    signal(&worker, Signal::CONT);
+
+    await_problem(&target, "t", "offset 2 differs").await;
+    assert_eq!(records(&target, "t", 0).await.unwrap(), copied);
+}
