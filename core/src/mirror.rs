@@ -7,6 +7,7 @@
 pub mod comparison;
 pub mod delayed;
 pub mod described;
+pub mod unread;
 pub mod wire;
 
 use crate::ids::Offset;

@@ -109,7 +109,7 @@ impl Logs<'_> {
 }
 
 /// A new leader or an open transaction holds records back, which must not count as missing.
-fn advanced(from: Offset, next: Offset) -> Outcome<Offset> {
+pub(super) fn advanced(from: Offset, next: Offset) -> Outcome<Offset> {
     if next > from {
         return Ok(next);
     }

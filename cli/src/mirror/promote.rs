@@ -229,6 +229,10 @@ impl<'a> Planned<'a> {
         let Some(ends) = self.worker.session(&plan, Goal::FinalSnapshot).await else {
             return Ok(None);
         };
+        // A Pubsub source has been applying the same limits itself.
+        if self.source.is_kafka() {
+            retention::keep_unread(self.target, &names).await?;
+        }
         if self.freeze(&names).await?.stamp != frozen.stamp {
             return Ok(None);
         }
@@ -370,6 +374,10 @@ async fn force(target: &Cluster, selection: Selection) -> Result<Vec<Promoted>, 
         Ok(()) => confirm(target, &names).await,
         Err(failure) if failure.is_rejection() => return Err(failure),
         Err(failure) => say(&format!("[WARN] {}", failure.message())),
+    }
+
+    if let Err(failure) = retention::keep_unread(target, &names).await {
+        failure.warn("retention may delete unread records, because they could not be checked");
     }
 
     let mut promoted = Vec::new();

@@ -8,6 +8,7 @@ mod partial_faults;
 mod promotion;
 mod promotion_kills;
 mod redrives;
+mod retention;
 mod rollbacks;
 mod stale;
 
