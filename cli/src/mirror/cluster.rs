@@ -14,13 +14,14 @@ use pubsub_client::brokers::parse_list;
 use pubsub_client::credentials::Credentials;
 use pubsub_client::transport::{Request, TransportConfig, segment};
 use pubsub_core::backup::{DelayedPage, ProgressPage, WITH_DISCARDED_HEADER};
-use pubsub_core::ids::{At, GroupId, Offset, TopicName};
+use pubsub_core::ids::{At, GroupId, Offset, Reader, TopicName};
 use pubsub_core::mirror::wire::{
     Action, Export, Exported, FRAMED_MEDIA_TYPE, ITEMS_MAX, Import, Imported, Listing,
     METADATA_VERSION_HEADER, ModeChange, ModeChanges, ModesChanged, Outcome, Position, Settle,
     Settled, StateChange, StateChanges, frame, unframe,
 };
 use pubsub_core::record::Batch;
+use pubsub_core::tenancy::tenant_of_reader;
 use pubsub_core::wire::admin::{GroupList, GroupStatus};
 use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::work::WorkSettings;
@@ -305,6 +306,38 @@ impl Cluster {
             Ok(status) => Ok(Some(status)),
             Err(error) if error.problem_code() == Some(ProblemCode::GroupNotFound) => Ok(None),
             Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Returns whether the cluster confirms that it has no such topic.
+    pub(super) async fn lacks_topic(&self, topic: &TopicName) -> Result<bool, Failure> {
+        let request = Request::get(format!("/admin/topics/{}", segment(topic.as_str())));
+        Ok(self.refusal(request).await? == Some(ProblemCode::TopicNotFound))
+    }
+
+    /// Returns whether [`Self::groups`] omits the reader's progress for lack of a permission. No
+    /// route reports that, so this tries one that needs the same permission.
+    pub(super) async fn hides(&self, reader: &Reader, topic: &str) -> Result<bool, Failure> {
+        let request = if let Reader::Group(group) = reader {
+            Request::get(format!("/groups/{}/jobs", segment(group.as_str())))
+                .query("topic", topic)
+                .query("limit", 1)
+        } else if let Some(tenant) = tenant_of_reader(reader) {
+            Request::get(format!("/admin/tenants/{}", segment(tenant)))
+        } else {
+            return Ok(false);
+        };
+        Ok(self.refusal(request).await? == Some(ProblemCode::Forbidden))
+    }
+
+    /// Returns the code with which an authenticated request is refused, if it is.
+    async fn refusal(&self, request: Request) -> Result<Option<ProblemCode>, Failure> {
+        let Err(error) = self.client.transport().send(request.probed()).await else {
+            return Ok(None);
+        };
+        match error.problem_code() {
+            None | Some(ProblemCode::Unauthenticated) => Err(error.into()),
+            code => Ok(code),
         }
     }
 

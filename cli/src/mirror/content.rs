@@ -2,11 +2,12 @@
 
 use crate::exit::Failure;
 use pubsub_core::backup::Progress;
-use pubsub_core::ids::{GroupId, Offset, TopicName};
+use pubsub_core::ids::{GroupId, Offset, Reader, TopicName};
 use pubsub_core::mirror::Status;
 use pubsub_core::mirror::wire::{Outcome, TopicSettings};
 use pubsub_core::record::Batch;
 use pubsub_core::wire::work::WorkSettings;
+use std::collections::BTreeSet;
 
 pub(super) struct SourceTopics {
     pub(super) cluster_id: String,
@@ -53,6 +54,34 @@ pub(super) struct GroupState {
     pub(super) queues: Vec<(GroupId, WorkSettings)>,
     /// Each group's selectors with their defaults, oldest first.
     pub(super) selectors: Vec<(GroupId, WorkSettings)>,
+}
+
+impl GroupState {
+    /// Returns the topics and readers whose progress or queue `other` lacks entirely.
+    pub(super) fn absent_from(&self, other: &Self) -> BTreeSet<(String, Reader)> {
+        let of_progress = |state: &Self| -> BTreeSet<_> {
+            let entries = state.progress.iter();
+            entries.map(|it| (it.topic.clone(), it.reader())).collect()
+        };
+        let of_queues = |state: &Self| -> BTreeSet<_> {
+            let queues = state.queues.iter();
+            queues
+                .map(|(id, it)| (it.topic.clone(), Reader::Group(id.clone())))
+                .collect()
+        };
+
+        let mut absent = &of_progress(self) - &of_progress(other);
+        absent.extend(&of_queues(self) - &of_queues(other));
+        absent
+    }
+
+    /// Removes a reader's progress and queue in a topic.
+    pub(super) fn remove(&mut self, topic: &str, reader: &Reader) {
+        self.progress
+            .retain(|it| it.topic != topic || it.reader() != *reader);
+        self.queues
+            .retain(|(id, it)| it.topic != topic || Reader::Group(id.clone()) != *reader);
+    }
 }
 
 /// Gives the failure of a whole request to each of its `count` items.

@@ -22,7 +22,7 @@ use super::content::{End, GroupState, Page, SourceTopics};
 use crate::exit::Failure;
 use client::Client;
 use groups::Groups;
-use pubsub_core::ids::TopicName;
+use pubsub_core::ids::{Reader, TopicName};
 use pubsub_core::mirror::wire::{Outcome, Position};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -61,6 +61,10 @@ impl Kafka {
         Ok(listed)
     }
 
+    pub(super) async fn lacks_topic(&self, topic: &TopicName) -> Result<bool, Failure> {
+        Ok(topics::is_unknown(&self.client, topic).await?)
+    }
+
     pub(super) async fn read(
         &self,
         positions: &[Position],
@@ -81,6 +85,13 @@ impl Kafka {
             progress: groups.iter().flat_map(groups::Group::progress).collect(),
             ..GroupState::default()
         })
+    }
+
+    pub(super) async fn hides(&self, reader: &Reader) -> Result<bool, Failure> {
+        let Reader::Group(id) = reader else {
+            return Ok(false);
+        };
+        Ok(groups::is_hidden(&self.client, id).await?)
     }
 
     /// Kafka cannot freeze a topic, so this fails until the topics' clients have stopped.

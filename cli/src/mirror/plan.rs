@@ -28,6 +28,8 @@ pub(super) const CLAIMED: &str = "another worker or a promotion has claimed the 
 pub(super) const FRESH_COPY: &str = "to copy the source again, delete the topic in the target";
 const DELETED: &str = "the source's topic was deleted; delete the mirror too, or keep its records \
     with `pubsub mirror promote --force --topic NAME`";
+const HIDDEN: &str = "the source does not show the topic or its settings; check the permissions of \
+    the source's credentials, and keep the mirror";
 const UNCLEAN: &str = "the source allows unclean elections, which can give an offset to another \
     record; turn them off for the source's topic";
 const SWITCHED: &str = "other topics were promoted; to create mirrors, leave those out of --topic";
@@ -111,7 +113,13 @@ impl Plan {
     pub(super) fn is_like(&self, other: &Self) -> bool {
         self.links == other.links
             && self.stopped.keys().eq(other.stopped.keys())
+            && self.permanent_reasons().eq(other.permanent_reasons())
             && self.writable_in_both == other.writable_in_both
+    }
+
+    fn permanent_reasons(&self) -> impl Iterator<Item = &String> {
+        let stops = self.stopped.values().filter(|stop| stop.is_permanent);
+        stops.map(|stop| &stop.reason)
     }
 
     /// Returns a warning if promoted topics can diverge from the source's.
@@ -274,7 +282,11 @@ impl Planner {
         for own in unmatched.into_values() {
             if is_mirror_of(own, &sources.cluster_id) && self.selection.contains(own.name.as_str())
             {
-                let stop = permanent(DELETED, Some(own));
+                let is_deleted = source
+                    .lacks_topic(&own.name)
+                    .await
+                    .map_err(Failure::of_source)?;
+                let stop = permanent(if is_deleted { DELETED } else { HIDDEN }, Some(own));
                 plan.stopped.insert(own.name.clone(), stop);
             }
         }

@@ -10,7 +10,7 @@ use crate::exit::Failure;
 use clap::Args;
 use pubsub_client::credentials::Credentials;
 use pubsub_core::backup::DelayedPage;
-use pubsub_core::ids::TopicName;
+use pubsub_core::ids::{Reader, TopicName};
 use pubsub_core::mirror::wire::{Outcome, Position, Settled};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -85,6 +85,14 @@ impl Source {
         }
     }
 
+    /// Returns whether a topic that is not listed was deleted, as opposed to being hidden.
+    pub(super) async fn lacks_topic(&self, topic: &TopicName) -> Result<bool, Failure> {
+        match self {
+            Self::Pubsub(cluster) => cluster.lacks_topic(topic).await,
+            Self::Kafka(kafka) => kafka.lacks_topic(topic).await,
+        }
+    }
+
     /// Returns a page for each position, in order. Earlier positions are served first, until the
     /// pages hold about `bytes_max` bytes; the first batch is returned whatever its size. If there
     /// is nothing to copy, waits up to `wait`.
@@ -111,12 +119,20 @@ impl Source {
         }
     }
 
-    /// Returns the state of all groups and consumers. Whatever it lacks is removed from the mirror,
-    /// so it must fail instead of returning a part.
+    /// Returns the state of all groups and consumers. Whatever it lacks and does not
+    /// [hide](Self::hides) is removed from the mirror, so it must fail instead of returning a part.
     pub(super) async fn groups(&self) -> Result<GroupState, Failure> {
         match self {
             Self::Pubsub(cluster) => cluster.groups().await,
             Self::Kafka(kafka) => kafka.groups().await,
+        }
+    }
+
+    /// Returns whether the credentials may not read a reader's progress in a topic.
+    pub(super) async fn hides(&self, reader: &Reader, topic: &str) -> Result<bool, Failure> {
+        match self {
+            Self::Pubsub(cluster) => cluster.hides(reader, topic).await,
+            Self::Kafka(kafka) => kafka.hides(reader).await,
         }
     }
 

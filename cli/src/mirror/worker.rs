@@ -9,14 +9,14 @@ use super::content::{End, GroupState, each};
 use super::copier::{Copier, Slot};
 use super::delayed::Delayed;
 use super::groups::{self, Ends};
-use super::plan::{CLAIMED, Plan, Planner};
+use super::plan::{CLAIMED, Link, Plan, Planner};
 use super::source::Source;
 use crate::exit::Failure;
 use crate::signals::say;
 use pubsub_core::amount;
-use pubsub_core::ids::{Offset, TopicName};
+use pubsub_core::ids::{Offset, Reader, TopicName};
 use pubsub_core::mirror::wire::{Action, ITEMS_MAX, ModeChange, Outcome, Report};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -49,6 +49,9 @@ struct Snapshot {
     ends: Vec<Offset>,
 }
 
+/// Why a snapshot does not copy all of a topic's state, by the topic's name.
+type Omissions = BTreeMap<String, String>;
+
 /// The work on one plan.
 struct Session<'a> {
     plan: &'a Plan,
@@ -61,6 +64,8 @@ struct Session<'a> {
     applied: Option<Instant>,
     /// Each slot's lag in this round, if it is known.
     lags: Vec<Option<u64>>,
+    /// What the last snapshot left out.
+    omissions: Omissions,
 }
 
 enum Round {
@@ -131,6 +136,7 @@ impl<'a> Worker<'a> {
             waiting: None,
             applied: None,
             lags: Vec::new(),
+            omissions: Omissions::new(),
         };
 
         let has_reached = tokio::select! {
@@ -254,7 +260,16 @@ impl<'a> Worker<'a> {
     async fn apply(&self, session: &mut Session<'_>, snapshot: &Snapshot) -> Result<(), Failure> {
         let plan = session.plan;
         let ends = ends_by_name(&session.copier.slots, snapshot.ends.iter().copied());
-        let current = self.target.groups().await?;
+        let mut current = self.target.groups().await?;
+        session.omissions = self
+            .spare_hidden(&plan.links, &snapshot.groups, &mut current)
+            .await?;
+        if let Some((topic, reason)) = session.omissions.first_key_value()
+            && session.goal != Goal::Forever
+        {
+            return Err(Failure::local(reason).about(&format!("topic {topic}")));
+        }
+
         for changes in groups::changes(&plan.links, &ends, &snapshot.groups, &current) {
             self.target.apply(changes).await?;
         }
@@ -263,6 +278,34 @@ impl<'a> Worker<'a> {
         delayed.remove_surplus(self.target, &plan.links).await?;
         session.delayed = delayed;
         Ok(())
+    }
+
+    /// Takes the readers that the source hides out of `current`, so that they are not removed.
+    async fn spare_hidden(
+        &self,
+        links: &[Link],
+        wanted: &GroupState,
+        current: &mut GroupState,
+    ) -> Result<Omissions, Failure> {
+        let mut omissions = Omissions::new();
+        for (topic, reader) in current.absent_from(wanted) {
+            if Link::index_of(links, &topic).is_none()
+                || !self.source.hides(&reader, &topic).await?
+            {
+                continue;
+            }
+
+            current.remove(&topic, &reader);
+            let subject = match reader {
+                Reader::Group(id) => format!("group {id}"),
+                Reader::Consumer(_) | Reader::Anonymous => "a tenant's consumer".to_owned(),
+            };
+            let reason = format!(
+                "the source's credentials may not read {subject}, so its progress is not updated"
+            );
+            omissions.insert(topic, reason);
+        }
+        Ok(omissions)
     }
 
     /// Tells the target and the user how the round went.
@@ -383,7 +426,9 @@ fn link_reports<'a>(
             lag_records: lags.and_then(|lags| lags.iter().copied().sum()),
             expired_records: expired + earlier.map_or(0, |copy| copy.expired_records),
             snapshot_age_ms: session.applied.map(age_ms),
-            problem: error.or_else(|| failure.map(|it| it.message().to_owned())),
+            problem: error
+                .or_else(|| failure.map(|it| it.message().to_owned()))
+                .or_else(|| session.omissions.get(link.name.as_str()).cloned()),
         };
         reports.push((&link.name, link.generation, report));
     }

@@ -4,7 +4,7 @@ use super::client::Client;
 use super::error::{Error, check};
 use super::layout::{Layout, read_address};
 use super::options::Address;
-use futures::future::try_join_all;
+use futures::future::{ready, try_join_all};
 use futures::{StreamExt, TryStreamExt, stream};
 use pubsub_core::backup::Progress;
 use pubsub_core::ids::GroupId;
@@ -69,6 +69,8 @@ impl Groups {
         let groups: Vec<Group> = stream::iter(all)
             .map(|(id, has_members)| read_group(client, id, has_members, is_detailed))
             .buffered(CONCURRENCY)
+            // A group that has become hidden must not stop the copying of the others.
+            .filter(|read| ready(is_detailed || !matches!(read, Err(Error::Denied(_)))))
             .try_collect()
             .await?;
         let with_offsets = groups.iter().filter(|group| !group.offsets.is_empty());
@@ -201,6 +203,14 @@ async fn list(client: &Client, broker: &Address) -> Result<Vec<(String, bool)>, 
         Ok((name, has_members))
     })?;
     Ok(groups.unwrap_or_default())
+}
+
+pub(super) async fn is_hidden(client: &Client, id: &GroupId) -> Result<bool, Error> {
+    match read_group(client, id.clone(), false, false).await {
+        Ok(_) => Ok(false),
+        Err(Error::Denied(_)) => Ok(true),
+        Err(error @ Error::Failed(_)) => Err(error),
+    }
 }
 
 async fn read_group(

@@ -34,7 +34,8 @@ pub(super) async fn list(client: &Client) -> Result<SourceTopics, Error> {
 
     let mut topics = Vec::new();
     for chunk in listed.chunks(TOPICS_PER_REQUEST) {
-        let mut described = describe(client, chunk).await?;
+        let names: Vec<_> = chunk.iter().map(|(name, _)| name).collect();
+        let mut described = describe(client, &names).await?;
         for (name, topic) in chunk {
             let described = described.remove(name.as_str()).ok_or(Malformed)?;
             let Some(config) = config_of(client, name, &described)? else {
@@ -57,6 +58,13 @@ pub(super) async fn list(client: &Client) -> Result<SourceTopics, Error> {
         cluster_id: layout.cluster_id.clone(),
         topics,
     })
+}
+
+/// Kafka checks the permission first, so a hidden topic gets another error.
+pub(super) async fn is_unknown(client: &Client, name: &TopicName) -> Result<bool, Error> {
+    let described = describe(client, &[name]).await?;
+    let (code, _) = described.get(name.as_str()).ok_or(Malformed)?;
+    Ok(*code == Code::UnknownTopicOrPartition as i16)
 }
 
 /// Returns `None` for a topic that cannot be mirrored. That is no error, because the user may not
@@ -82,10 +90,10 @@ fn config_of(
 
 async fn describe(
     client: &Client,
-    topics: &[(TopicName, &Topic)],
+    topics: &[&TopicName],
 ) -> Result<BTreeMap<String, Described>, Error> {
     let body = |to: &mut Writer, _: i16| {
-        to.list(topics, |to, (name, _)| {
+        to.list(topics, |to, name| {
             to.i8(OF_TOPIC).string(name.as_str());
             to.list(&kafka_settings::MIRRORED, |to, key| _ = to.string(key));
         });

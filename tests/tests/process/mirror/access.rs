@@ -1,8 +1,8 @@
 //! Mirroring with authentication in both clusters.
 
 use super::{
-    await_committed, await_copy, call, clusters, command, commit, create, done, one_broker, output,
-    publish, run_command,
+    await_committed, await_copy, await_problem, call, clusters, command, commit, create, done, get,
+    one_broker, output, publish, run_command,
 };
 use pubsub_client::peer_auth::PeerSecret;
 use pubsub_client::ticket;
@@ -67,4 +67,52 @@ async fn a_reader_can_be_mirrored_and_only_an_administrator_promotes() {
     done(&mut with_tokens(promote(), &root, &root)).await;
     assert_eq!(await_copy(&source, &target, "t", 0).await.len(), 4);
     publish(&target, "t", 4..5).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_the_source_hides_is_not_taken_as_deleted() {
+    for is_kafka in [false, true] {
+        let (source, target) = clusters(with_authentication).await;
+        let root = token(Subject::Administrator);
+        show(&source.url(1), &root);
+        show(&target.url(1), &root);
+        let allow = async |names: &[&str]| {
+            let grant = json!({
+                "service_accounts": ["shop/mirror"], "topics": names, "groups": names, "allow": ["read"],
+            });
+            call(&source, "PUT /admin/grants/mirror", grant).await;
+        };
+        allow(&["*"]).await;
+        create(&source, json!({"name": "t"})).await;
+        publish(&source, "t", 0..3).await;
+        for name in ["hidden", "deleted"] {
+            create(&source, json!({"name": name})).await;
+            commit(&source, "t", name, 1).await;
+        }
+
+        let reader = token(Subject::ServiceAccount("shop/mirror".to_owned()));
+        let mut run = with_tokens(run_command(&source, &target, "*"), &reader, &root);
+        if is_kafka {
+            run.env(
+                "PUBSUB_SOURCE",
+                format!("kafka://{}", source.place(1).kafka),
+            )
+            .env("PUBSUB_SOURCE_MECHANISM", "PLAIN")
+            .env("PUBSUB_SOURCE_USER", "token")
+            .env("PUBSUB_SOURCE_PASSWORD", &reader);
+        }
+        let _worker = run.spawn().unwrap();
+        await_committed(&target, "hidden", 1).await;
+        await_committed(&target, "deleted", 1).await;
+
+        call(&source, "DELETE /groups/deleted", json!(null)).await;
+        call(&source, "DELETE /admin/topics/deleted", json!(null)).await;
+        allow(&["t", "deleted"]).await;
+
+        await_problem(&target, "t", "may not read group hidden").await;
+        await_problem(&target, "hidden", "keep the mirror").await;
+        await_problem(&target, "deleted", "was deleted").await;
+        await_committed(&target, "hidden", 1).await;
+        assert!(get(&target, "/groups/deleted").await.is_err());
+    }
 }
