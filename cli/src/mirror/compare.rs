@@ -102,7 +102,7 @@ impl Logs<'_> {
         }
     }
 
-    async fn source_page(&self, from: Offset, bytes_max: usize) -> Outcome<Page> {
+    pub(super) async fn source_page(&self, from: Offset, bytes_max: usize) -> Outcome<Page> {
         let positions = vec![self.link.position(self.partition, from)];
         only(self.source.read(positions, bytes_max, Duration::ZERO).await)
     }

@@ -75,6 +75,19 @@ impl GroupState {
         absent
     }
 
+    /// Returns pairs of a topic, and one to which its finished jobs or dead letters were moved.
+    pub(super) fn moves(&self) -> impl Iterator<Item = (&String, &str)> {
+        let dead_letters = self
+            .queues
+            .iter()
+            .filter_map(|(_, it)| Some((&it.topic, it.dead_letter_topic.as_deref()?)));
+        let redrives = self
+            .progress
+            .iter()
+            .filter_map(|it| Some((&it.topic, it.redriven.as_ref()?.topic.as_str())));
+        dead_letters.chain(redrives)
+    }
+
     /// Removes a reader's progress and queue in a topic.
     pub(super) fn remove(&mut self, topic: &str, reader: &Reader) {
         self.progress

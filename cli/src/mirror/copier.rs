@@ -40,6 +40,9 @@ const IDLE_PAUSE: Duration = Duration::from_millis(100);
 /// volume between them, although neither has failed.
 const INTERRUPTION_MIN: Duration = Duration::from_secs(2);
 
+/// A partition that is blocked for this long is *stalled*. That exceeds a change of leaders.
+const STALLED_AFTER: Duration = Duration::from_secs(10);
+
 /// The number of partitions that a lane compares with the source concurrently.
 const CHECKS_AT_ONCE: usize = 16;
 
@@ -66,10 +69,34 @@ pub(super) struct Slot<'a> {
     resume_at: Cell<Instant>,
     /// When the last comparison or read began. `None` from an interruption to the next comparison.
     matched_at: Cell<Option<Instant>>,
+    /// Since when the partition fails, or the source holds its next records back.
+    blocked_since: Cell<Option<Instant>>,
 }
 
 impl Slot<'_> {
+    pub(super) fn is_stalled(&self) -> bool {
+        let since = self.blocked_since.get();
+        since.is_some_and(|since| since.elapsed() >= STALLED_AFTER)
+    }
+
+    pub(super) fn problem(&self) -> Option<String> {
+        self.error.borrow().clone().or_else(|| {
+            let offset = self.next.get().filter(|_| self.is_stalled())?;
+            Some(format!(
+                "partition {}: the source holds back the records from offset {offset} on, probably \
+                 for an open transaction",
+                self.partition
+            ))
+        })
+    }
+
+    fn block(&self) {
+        let since = self.blocked_since.get().unwrap_or_else(Instant::now);
+        self.blocked_since.set(Some(since));
+    }
+
     fn pause(&self, error: String) {
+        self.block();
         self.next.set(None);
         self.has_page.set(false);
         self.resume_at.set(Instant::now() + RETRY_PAUSE);
@@ -134,6 +161,7 @@ impl<'a> Copier<'a> {
                 is_new: Cell::new(is_new),
                 resume_at: Cell::new(Instant::now()),
                 matched_at: Cell::new(None),
+                blocked_since: Cell::new(None),
             }));
         }
         Self {
@@ -219,6 +247,10 @@ impl<'a> Copier<'a> {
             link: slot.link,
             partition: slot.partition,
         };
+        // An empty mirror needs no comparison, but an unreadable topic would fail its lane again.
+        if end == 0 && slot.error.borrow().is_some() {
+            logs.source_page(0, 0).await?;
+        }
         if let Some(offset) = logs.difference(end).await? {
             slot.has_diverged.set(true);
             return Err(format!("offset {offset} differs from the source"));
@@ -263,12 +295,20 @@ impl<'a> Copier<'a> {
             self.has_recovered.set(true);
         }
 
+        // Other partitions' batches can crowd out those of any partition but the first.
+        let is_crowded = pages.iter().flatten().any(|page| !page.batches.is_empty());
+
         let mut parts = Vec::new();
-        for ((slot, from), page) in active.into_iter().zip(pages) {
+        for (index, ((slot, from), page)) in active.into_iter().zip(pages).enumerate() {
             match page.and_then(|page| check_end(&page, from).map(|()| page)) {
                 // The import that ran meanwhile has failed.
                 Ok(_) if slot.next.get().is_none() => {}
                 Ok(page) => {
+                    if from == page.end {
+                        slot.blocked_since.set(None);
+                    } else if page.next == from && (index == 0 || !is_crowded) {
+                        slot.block();
+                    }
                     slot.note_read(began, &page);
                     parts.extend(part_of(slot, from, page));
                 }
@@ -349,6 +389,9 @@ fn note_imported(slot: &Slot<'_>, extension: Extension) {
     if !was_new {
         let missed = extension.log_start.saturating_sub(extension.from);
         slot.expired.set(slot.expired.get() + missed);
+    }
+    if extension.next > extension.from {
+        slot.blocked_since.set(None);
     }
 
     slot.has_page.set(true);

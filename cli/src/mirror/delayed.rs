@@ -139,12 +139,14 @@ impl Delayed {
     }
 
     /// Removes what the source did not have at the last [`Self::add_missing`], and confirms that
-    /// both clusters then have the same publishes.
+    /// both clusters then have the same publishes. Links that are not `current` keep theirs.
     pub(super) async fn remove_surplus(
         &mut self,
         target: &Cluster,
         links: &[Link],
+        current: &[Link],
     ) -> Result<(), Failure> {
+        let is_current = |link: &Link| Link::index_of(current, link.name.as_str()).is_some();
         for _ in 0..REMOVAL_ATTEMPTS_MAX {
             self.target.read_target(target, links).await?;
             if self.target.counts == self.source.counts {
@@ -154,9 +156,12 @@ impl Delayed {
             let mut unmatched = self.source.counts.clone();
             let mut surplus = BTreeMap::<usize, Vec<u64>>::new();
             for (id, (link, fingerprint)) in &self.target.entries {
-                if !take_one(&mut unmatched, *fingerprint) {
+                if !take_one(&mut unmatched, *fingerprint) && is_current(&links[*link]) {
                     surplus.entry(*link).or_default().push(*id);
                 }
+            }
+            if surplus.is_empty() && unmatched.is_empty() {
+                return Ok(());
             }
             if surplus.is_empty() {
                 break;

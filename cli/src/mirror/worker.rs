@@ -2,7 +2,8 @@
 //!
 //! A snapshot reads the groups and the delayed records first, and the log ends last. It is applied
 //! once every mirror has reached those ends. Otherwise a job could count as finished while its
-//! output is missing.
+//! output is missing. Only a stalled topic is left out, because it could hold up the others for
+//! days. A promotion leaves nothing out.
 
 use super::cluster::Cluster;
 use super::content::{End, GroupState, each};
@@ -45,8 +46,8 @@ pub(super) enum Goal {
 struct Snapshot {
     taken: Instant,
     groups: GroupState,
-    /// One for each of the copier's slots.
-    ends: Vec<Offset>,
+    /// One for each of the copier's slots. `None` if the snapshot leaves the slot's topic out.
+    ends: Vec<Option<Offset>>,
 }
 
 /// Why a snapshot does not copy all of a topic's state, by the topic's name.
@@ -62,10 +63,18 @@ struct Session<'a> {
     waiting: Option<Snapshot>,
     /// When the last applied snapshot was taken.
     applied: Option<Instant>,
+    /// The same for each topic, without the snapshots that left it out.
+    applied_to: BTreeMap<TopicName, Instant>,
     /// Each slot's lag in this round, if it is known.
     lags: Vec<Option<u64>>,
     /// What the last snapshot left out.
     omissions: Omissions,
+}
+
+impl Session<'_> {
+    fn may_leave_out(&self, slot: &Slot<'_>) -> bool {
+        self.goal == Goal::Forever && slot.is_stalled()
+    }
 }
 
 enum Round {
@@ -135,6 +144,7 @@ impl<'a> Worker<'a> {
             delayed: Delayed::default(),
             waiting: None,
             applied: None,
+            applied_to: BTreeMap::new(),
             lags: Vec::new(),
             omissions: Omissions::new(),
         };
@@ -143,7 +153,7 @@ impl<'a> Worker<'a> {
             () = copier.run() => false,
             has_reached = self.supervise(&mut session) => has_reached,
         };
-        let copied = copier.slots.iter().map(|it| it.copied.get().unwrap_or(0));
+        let copied = copier.slots.iter().map(|it| it.copied.get());
         has_reached.then(|| ends_by_name(&copier.slots, copied))
     }
 
@@ -240,13 +250,22 @@ impl<'a> Worker<'a> {
     /// Returns the source's end for each slot, and notes the lags.
     async fn read_ends(&self, session: &mut Session<'_>) -> Vec<Outcome<End>> {
         let slots = &session.copier.slots;
+        let ends_of = |some: &[Slot<'_>]| {
+            let positions = some.iter().map(|it| it.link.position(it.partition, 0));
+            self.source.ends(positions.collect())
+        };
+
         let mut ends = Vec::with_capacity(slots.len());
         for some in slots.chunks(ITEMS_MAX) {
-            let positions = some.iter().map(|it| it.link.position(it.partition, 0));
-            ends.extend(each(
-                self.source.ends(positions.collect()).await,
-                some.len(),
-            ));
+            match ends_of(some).await {
+                // One topic that may not be read fails the whole request.
+                Err(failure) if failure.is_rejection() => {
+                    for topic in some.chunk_by(|one, next| one.link == next.link) {
+                        ends.extend(each(ends_of(topic).await, topic.len()));
+                    }
+                }
+                read => ends.extend(each(read, some.len())),
+            }
         }
 
         let lags = slots.iter().zip(&ends).map(|(slot, end)| {
@@ -260,23 +279,33 @@ impl<'a> Worker<'a> {
     async fn apply(&self, session: &mut Session<'_>, snapshot: &Snapshot) -> Result<(), Failure> {
         let plan = session.plan;
         let ends = ends_by_name(&session.copier.slots, snapshot.ends.iter().copied());
+        let held = held_topics(&session.copier.slots, snapshot);
+        let mut links = plan.links.clone();
+        links.retain(|link| !held.contains_key(link.name.as_str()));
+
         let mut current = self.target.groups().await?;
         session.omissions = self
-            .spare_hidden(&plan.links, &snapshot.groups, &mut current)
+            .spare_hidden(&links, &snapshot.groups, &mut current)
             .await?;
+        session.omissions.extend(held);
         if let Some((topic, reason)) = session.omissions.first_key_value()
             && session.goal != Goal::Forever
         {
             return Err(Failure::local(reason).about(&format!("topic {topic}")));
         }
 
-        for changes in groups::changes(&plan.links, &ends, &snapshot.groups, &current) {
+        for changes in groups::changes(&links, &ends, &snapshot.groups, &current) {
             self.target.apply(changes).await?;
         }
 
         let mut delayed = std::mem::take(&mut session.delayed);
-        delayed.remove_surplus(self.target, &plan.links).await?;
+        delayed
+            .remove_surplus(self.target, &plan.links, &links)
+            .await?;
         session.delayed = delayed;
+
+        let applied = links.into_iter().map(|link| (link.name, snapshot.taken));
+        session.applied_to.extend(applied);
         Ok(())
     }
 
@@ -364,12 +393,18 @@ impl<'a> Worker<'a> {
     }
 }
 
-/// Returns the offsets, unless an end is unknown, or is not final although it must be.
-fn usable_ends(session: &Session<'_>, ends: Vec<Outcome<End>>) -> Result<Vec<Offset>, Failure> {
+/// Returns the offsets, unless a required end is unknown, or is not final although it must be.
+fn usable_ends(
+    session: &Session<'_>,
+    ends: Vec<Outcome<End>>,
+) -> Result<Vec<Option<Offset>>, Failure> {
     let usable = session.copier.slots.iter().zip(ends).map(|(slot, end)| {
         let reason = match end {
-            Ok(end) if end.is_final || session.goal != Goal::FinalSnapshot => return Ok(end.offset),
+            Ok(end) if end.is_final || session.goal != Goal::FinalSnapshot => {
+                return Ok(Some(end.offset));
+            }
             Ok(_) => "waiting for open transactions and for replication in the source".to_owned(),
+            Err(_) if session.may_leave_out(slot) => return Ok(None),
             Err(reason) => reason,
         };
         Err(Failure::local(format!(
@@ -382,11 +417,19 @@ fn usable_ends(session: &Session<'_>, ends: Vec<Outcome<End>>) -> Result<Vec<Off
 
 /// Takes the waiting snapshot, if the copier reaches its ends before `until`.
 async fn reached_snapshot(session: &mut Session<'_>, until: Instant) -> Option<Snapshot> {
+    let has_reached = |slot: &Slot<'_>, end| slot.has_page.get() && slot.copied.get() >= Some(end);
     loop {
         let ends = &session.waiting.as_ref()?.ends;
-        let mut pairs = session.copier.slots.iter().zip(ends);
-        if pairs.all(|(slot, end)| slot.has_page.get() && slot.copied.get() >= Some(*end)) {
-            return session.waiting.take();
+        let slots = &session.copier.slots;
+        let mut pairs = slots.iter().zip(ends);
+        if pairs.all(|(slot, end)| {
+            end.is_none_or(|end| has_reached(slot, end)) || session.may_leave_out(slot)
+        }) {
+            let mut snapshot = session.waiting.take()?;
+            for (slot, end) in slots.iter().zip(&mut snapshot.ends) {
+                end.take_if(|end| !has_reached(slot, *end));
+            }
+            return Some(snapshot);
         }
 
         if Instant::now() >= until {
@@ -396,11 +439,38 @@ async fn reached_snapshot(session: &mut Session<'_>, until: Instant) -> Option<S
     }
 }
 
-fn ends_by_name(slots: &[Slot<'_>], ends: impl Iterator<Item = Offset>) -> Ends {
+/// Returns the topics that lack records of the snapshot, and those whose state counts on them.
+fn held_topics(slots: &[Slot<'_>], snapshot: &Snapshot) -> Omissions {
+    let left_out = slots
+        .iter()
+        .zip(&snapshot.ends)
+        .filter(|(_, end)| end.is_none());
+    let stalled: BTreeSet<_> = left_out.map(|(slot, _)| slot.link.name.as_str()).collect();
+
+    let reason = |topic| format!("snapshots wait for the records of topic {topic}");
+    let mut held = Omissions::new();
+    for (topic, to) in snapshot
+        .groups
+        .moves()
+        .filter(|(_, to)| stalled.contains(to))
+    {
+        held.insert(topic.clone(), reason(to));
+    }
+    held.extend(
+        stalled
+            .into_iter()
+            .map(|topic| (topic.to_owned(), reason(topic))),
+    );
+    held
+}
+
+fn ends_by_name(slots: &[Slot<'_>], ends: impl Iterator<Item = Option<Offset>>) -> Ends {
     let keys = slots
         .iter()
         .map(|slot| (slot.link.name.to_string(), slot.partition));
-    keys.zip(ends).collect()
+    keys.zip(ends)
+        .filter_map(|(key, end)| Some((key, end?)))
+        .collect()
 }
 
 /// Returns the name, the generation and the report of each link.
@@ -421,11 +491,11 @@ fn link_reports<'a>(
 
         let earlier = plan.reported.get(&link.name);
         let expired: u64 = slots.iter().map(|slot| slot.expired.get()).sum();
-        let error = slots.iter().find_map(|slot| slot.error.borrow().clone());
+        let error = slots.iter().find_map(Slot::problem);
         let report = Report {
             lag_records: lags.and_then(|lags| lags.iter().copied().sum()),
             expired_records: expired + earlier.map_or(0, |copy| copy.expired_records),
-            snapshot_age_ms: session.applied.map(age_ms),
+            snapshot_age_ms: session.applied_to.get(&link.name).copied().map(age_ms),
             problem: error
                 .or_else(|| failure.map(|it| it.message().to_owned()))
                 .or_else(|| session.omissions.get(link.name.as_str()).cloned()),

@@ -11,6 +11,7 @@ mod redrives;
 mod retention;
 mod rollbacks;
 mod stale;
+mod stalls;
 
 use anyhow::ensure;
 use pubsub_tests::cluster::await_condition::eventually;

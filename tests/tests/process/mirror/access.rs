@@ -70,6 +70,31 @@ async fn a_reader_can_be_mirrored_and_only_an_administrator_promotes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_topic_that_is_visible_but_unreadable_does_not_hold_up_the_others() {
+    let (source, target) = clusters(with_authentication).await;
+    let root = token(Subject::Administrator);
+    show(&source.url(1), &root);
+    show(&target.url(1), &root);
+    for (name, allow) in [("t", "read"), ("unreadable", "publish")] {
+        let grant = json!({
+            "service_accounts": ["shop/mirror"], "topics": [name], "groups": ["*"], "allow": [allow],
+        });
+        call(&source, &format!("PUT /admin/grants/{name}"), grant).await;
+        create(&source, json!({"name": name, "partitions": 4})).await;
+    }
+    publish(&source, "t", 0..3).await;
+    commit(&source, "t", "readers", 1).await;
+
+    let reader = token(Subject::ServiceAccount("shop/mirror".to_owned()));
+    let _worker = with_tokens(run_command(&source, &target, "*"), &reader, &root)
+        .spawn()
+        .unwrap();
+
+    await_committed(&target, "readers", 1).await;
+    await_problem(&target, "unreadable", "may not read").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn what_the_source_hides_is_not_taken_as_deleted() {
     for is_kafka in [false, true] {
         let (source, target) = clusters(with_authentication).await;

@@ -1,8 +1,8 @@
 //! Clusters whose volumes go back in time.
 
 use super::{
-    WAIT_MAX, await_copy, await_field, await_problem, call, clusters, command, create, one_broker,
-    output, promote, publish, records, signal, start_worker,
+    WAIT_MAX, await_committed, await_copy, await_field, await_problem, call, clusters, command,
+    commit, create, one_broker, output, promote, publish, records, signal, start_worker,
 };
 use anyhow::ensure;
 use pubsub_tests::cluster::Cluster;
@@ -112,4 +112,27 @@ async fn a_worker_that_never_saw_the_shorter_source_notices_its_rollback() {
 
     await_problem(&target, "t", "offset 2 differs").await;
     assert_eq!(records(&target, "t", 0).await.unwrap(), copied);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_partition_that_keeps_failing_does_not_hold_up_other_topics() {
+    let (source, target) = clusters(one_broker).await;
+    for name in ["shorter", "other"] {
+        create(&source, json!({"name": name})).await;
+        publish(&source, name, 0..3).await;
+    }
+    while_stopped(&source, Cluster::copy_volume).await;
+    publish(&source, "shorter", 3..5).await;
+    commit(&source, "shorter", "kept", 4).await;
+    let mut worker = start_worker(&source, &target, "*");
+    await_committed(&target, "kept", 4).await;
+    worker.kill().await.unwrap();
+
+    while_stopped(&source, Cluster::roll_volume_back).await;
+    commit(&source, "other", "readers", 1).await;
+    let _worker = start_worker(&source, &target, "*");
+
+    await_committed(&target, "readers", 1).await;
+    await_problem(&target, "shorter", "the source ends at offset 3").await;
+    await_committed(&target, "kept", 4).await;
 }
