@@ -29,6 +29,7 @@ use reqwest::Method;
 use reqwest::header::HeaderValue;
 use std::cell::Cell;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// How long a request is retried at other brokers. The worker then starts over.
 const RETRY_DEADLINE: Duration = Duration::from_secs(10);
@@ -49,10 +50,15 @@ const REDRIVE_ATTEMPTS: usize = 3;
 /// Changes of state share a request up to this many bytes.
 const STATE_BYTES_MAX: usize = 1 << 20;
 
+/// A cluster whose metadata stays older than this program's changes for this long has lost them.
+const REBUILT_AFTER: Duration = Duration::from_secs(10);
+
 pub(super) struct Cluster {
     client: Client,
     /// The version of the metadata that has this program's changes.
     changed_at: Cell<At>,
+    /// Since when every listing was older than that.
+    behind_since: Cell<Option<Instant>>,
 }
 
 impl Cluster {
@@ -84,6 +90,7 @@ impl Cluster {
         Self {
             client,
             changed_at: Cell::default(),
+            behind_since: Cell::default(),
         }
     }
 
@@ -94,9 +101,20 @@ impl Cluster {
 
         // Old metadata would make a worker believe that it has lost its topics.
         if listing.at < self.changed_at.get() {
+            let since = self.behind_since.get().unwrap_or_else(Instant::now);
+            self.behind_since.set(Some(since));
             return Err(Failure::local("the broker's metadata is not current yet"));
         }
+        self.behind_since.set(None);
         Ok(listing)
+    }
+
+    /// Stops waiting for changes that a rebuilt or restored cluster will never have.
+    pub(super) fn forget_lost_changes(&self) {
+        let since = self.behind_since.get();
+        if since.is_some_and(|since| since.elapsed() >= REBUILT_AFTER) {
+            self.changed_at.take();
+        }
     }
 
     pub(super) async fn source_topics(&self) -> Result<SourceTopics, Failure> {

@@ -184,6 +184,11 @@ impl Planner {
         source: &Source,
         target: &Cluster,
     ) -> Result<Plan, Failure> {
+        // Forgetting is as safe as restarting the worker. A promotion relies on its changes.
+        if self.role == Role::Standby {
+            target.forget_lost_changes();
+        }
+
         let plan = self.plan_once(source, target).await?;
         if !plan.has_reserved {
             return Ok(plan);

@@ -69,6 +69,8 @@ struct Session<'a> {
     lags: Vec<Option<u64>>,
     /// What the last snapshot left out.
     omissions: Omissions,
+    /// Whether a plan has failed. Either cluster may have been replaced since.
+    has_lost_contact: bool,
 }
 
 impl Session<'_> {
@@ -147,6 +149,7 @@ impl<'a> Worker<'a> {
             applied_to: BTreeMap::new(),
             lags: Vec::new(),
             omissions: Omissions::new(),
+            has_lost_contact: false,
         };
 
         let has_reached = tokio::select! {
@@ -235,7 +238,9 @@ impl<'a> Worker<'a> {
     async fn is_current(&mut self, session: &mut Session<'_>) -> Result<bool, Failure> {
         let slots = session.copier.slots.iter();
         let diverged: Vec<_> = slots.filter(|it| it.has_diverged.get()).collect();
-        if !self.plan().await?.is_like(session.plan) {
+        let plan = self.plan().await;
+        session.has_lost_contact |= plan.is_err();
+        if !plan?.is_like(session.plan) || session.has_lost_contact {
             return Ok(false);
         }
 

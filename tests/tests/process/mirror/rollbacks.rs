@@ -136,3 +136,24 @@ async fn a_partition_that_keeps_failing_does_not_hold_up_other_topics() {
     await_problem(&target, "shorter", "the source ends at offset 3").await;
     await_committed(&target, "kept", 4).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_running_worker_fills_a_rebuilt_standby() {
+    let (source, target) = clusters(one_broker).await;
+    create(&source, json!({"name": "t"})).await;
+    publish(&source, "t", 0..3).await;
+    commit(&source, "t", "readers", 1).await;
+    // A restart raises the controller's epoch above that of a new cluster.
+    while_stopped(&target, |_, _| Ok(())).await;
+    let _worker = start_worker(&source, &target, "t");
+    await_committed(&target, "readers", 1).await;
+
+    while_stopped(&target, |cluster, id| {
+        cluster.wipe(id);
+        Ok(())
+    })
+    .await;
+
+    assert_eq!(await_copy(&source, &target, "t", 0).await.len(), 3);
+    await_committed(&target, "readers", 1).await;
+}
