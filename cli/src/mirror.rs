@@ -1,5 +1,6 @@
 //! `pubsub mirror`: keeps a read-only copy of topics in a standby cluster, and switches over to it.
 
+mod access;
 mod cluster;
 mod compare;
 mod content;

@@ -13,6 +13,7 @@ use pubsub_client::Client;
 use pubsub_client::brokers::parse_list;
 use pubsub_client::credentials::Credentials;
 use pubsub_client::transport::{Request, TransportConfig, segment};
+use pubsub_core::access::GrantSpecs;
 use pubsub_core::backup::{DelayedPage, ProgressPage, WITH_DISCARDED_HEADER};
 use pubsub_core::ids::{At, GroupId, Offset, Reader, TopicName};
 use pubsub_core::mirror::wire::{
@@ -24,10 +25,13 @@ use pubsub_core::record::Batch;
 use pubsub_core::tenancy::tenant_of_reader;
 use pubsub_core::wire::admin::{GroupList, GroupStatus};
 use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::wire::tenants::{Members, TenantDescription};
 use pubsub_core::wire::work::WorkSettings;
 use reqwest::Method;
 use reqwest::header::HeaderValue;
+use serde_json::Value;
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -52,6 +56,16 @@ const STATE_BYTES_MAX: usize = 1 << 20;
 
 /// A cluster whose metadata stays older than this program's changes for this long has lost them.
 const REBUILT_AFTER: Duration = Duration::from_secs(10);
+
+/// Who may use a cluster.
+#[derive(Default)]
+pub(super) struct Access {
+    /// Whether authentication is on.
+    pub(super) is_enforced: bool,
+    pub(super) grants: GrantSpecs,
+    /// The prefix and the members of each tenant.
+    pub(super) tenants: BTreeMap<String, (String, Members)>,
+}
 
 pub(super) struct Cluster {
     client: Client,
@@ -325,6 +339,21 @@ impl Cluster {
             Err(error) if error.problem_code() == Some(ProblemCode::GroupNotFound) => Ok(None),
             Err(error) => Err(error.into()),
         }
+    }
+
+    pub(super) async fn access(&self) -> Result<Access, Failure> {
+        let transport = self.client.transport();
+        let get = |path: &'static str| Request::get(path).probed();
+        let session: Value = transport.json(get("/session")).await?;
+        let grants = transport.json(get("/admin/grants")).await?;
+        let tenants: Vec<TenantDescription> = transport.json(get("/admin/tenants")).await?;
+
+        let entry = |it: TenantDescription| (it.name, (it.tenant.prefix, it.tenant.members));
+        Ok(Access {
+            is_enforced: !session["subject"].is_null(),
+            grants,
+            tenants: tenants.into_iter().map(entry).collect(),
+        })
     }
 
     /// Returns whether the cluster confirms that it has no such topic.

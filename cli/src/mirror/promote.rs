@@ -1,5 +1,6 @@
 //! `pubsub mirror promote` and `pubsub mirror unfreeze`.
 
+use super::access;
 use super::cluster::{Cluster, for_each};
 use super::content::each;
 use super::groups::Ends;
@@ -8,7 +9,7 @@ use super::plan::{Link, Plan, Planner, Role, next_generation, positions_of, stam
 use super::retention;
 use super::selection::Selection;
 use super::source::{Source, SourceArgs};
-use super::status::{ago, last_snapshot};
+use super::status::{NOT_FROZEN, ago, last_snapshot};
 use super::worker::{self, Goal, Worker};
 use crate::connection::Connection;
 use crate::exit::Failure;
@@ -206,6 +207,7 @@ impl<'a> Planned<'a> {
             if self.worker.session(&plan, Goal::Snapshot).await.is_some() {
                 retention::check_log_starts(self.source, self.target, &plan.links).await?;
                 let is_kafka = self.source.is_kafka();
+                access::warn(Some(self.source), self.target).await;
                 warn_of_omissions(&self.complete_plan().await?, is_kafka);
                 say(if is_kafka {
                     "[info] the mirrors have caught up; checking that Kafka's producers and \
@@ -365,6 +367,8 @@ async fn force(target: &Cluster, selection: Selection) -> Result<Vec<Promoted>, 
         .collect();
     let names: Vec<_> = mirrors.iter().map(|topic| topic.name.clone()).collect();
 
+    access::warn(None, target).await;
+
     // Fence the workers first, so that the ends are those at which clients continue.
     let claims: Vec<_> = mirrors
         .iter()
@@ -401,6 +405,9 @@ async fn force(target: &Cluster, selection: Selection) -> Result<Vec<Promoted>, 
     changes.extend(for_each(&reserved, &Action::Release));
     target.change_all(&changes).await?;
     confirm(target, &names).await;
+    if !names.is_empty() {
+        say(&format!("[WARN] {NOT_FROZEN}: {}", list(&names)));
+    }
     Ok(promoted)
 }
 

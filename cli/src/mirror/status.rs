@@ -13,6 +13,10 @@ use serde::Serialize;
 /// How many of the other topics are named below the table.
 const NAMES_MAX: usize = 20;
 
+/// Precedes the names of topics that were promoted by force.
+pub(super) const NOT_FROZEN: &str = "a forced promotion does not freeze the source, which accepts \
+    writes whenever it runs. Keep clients away from it until these topics are deleted there";
+
 /// Arguments of `pubsub mirror status`.
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
@@ -93,7 +97,20 @@ fn mirror_table(listing: &Listing) -> String {
             or_dash(copy.and_then(|copy| copy.problem.as_ref())),
         ]);
     }
-    rows.to_string()
+
+    let forced = listing.topics.iter().filter(|topic| was_forced(topic));
+    let forced: Vec<_> = forced.map(|topic| &topic.name).collect();
+    if forced.is_empty() {
+        return rows.to_string();
+    }
+    format!("{rows}\n\nNote that {NOT_FROZEN}: {}", list(forced))
+}
+
+/// A planned promotion records the frozen source, or the ends that it copied from Kafka.
+fn was_forced(topic: &ListedTopic) -> bool {
+    topic.mirror.mode == Mode::Writable
+        && topic.mirror.predecessor.is_none()
+        && topic.copied_ends.is_empty()
 }
 
 /// Returns the lag, unless the worker's last report had none.

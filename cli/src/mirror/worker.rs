@@ -5,6 +5,7 @@
 //! output is missing. Only a stalled topic is left out, because it could hold up the others for
 //! days. A promotion leaves nothing out.
 
+use super::access;
 use super::cluster::Cluster;
 use super::content::{End, GroupState, each};
 use super::copier::{Copier, Slot};
@@ -116,6 +117,9 @@ impl<'a> Worker<'a> {
         loop {
             match self.plan().await {
                 Ok(plan) => {
+                    if !has_started {
+                        access::warn(Some(self.source), self.target).await;
+                    }
                     has_started = true;
                     self.session(&plan, Goal::Forever).await;
                 }

@@ -1,7 +1,7 @@
 //! Mirroring with authentication in both clusters.
 
 use super::{
-    await_committed, await_copy, await_problem, call, clusters, command, commit, create, done, get,
+    await_committed, await_copy, await_problem, call, clusters, command, commit, create, get,
     one_broker, output, publish, run_command,
 };
 use pubsub_client::peer_auth::PeerSecret;
@@ -64,7 +64,14 @@ async fn a_reader_can_be_mirrored_and_only_an_administrator_promotes() {
     assert_eq!(refused.status.code(), Some(4), "{refused:?}");
     publish(&source, "t", 3..4).await;
 
-    done(&mut with_tokens(promote(), &root, &root)).await;
+    call(&source, "PUT /admin/tenants/shop", json!({})).await;
+    let promoted = output(&mut with_tokens(promote(), &root, &root)).await;
+    assert!(promoted.status.success(), "{promoted:?}");
+    let said = String::from_utf8_lossy(&promoted.stderr);
+    let (before, _) = said.split_once("freezing the source").unwrap();
+    for warning in ["clients: mirror", "clients: shop", "only administrators"] {
+        assert!(before.contains(warning), "{said}");
+    }
     assert_eq!(await_copy(&source, &target, "t", 0).await.len(), 4);
     publish(&target, "t", 4..5).await;
 }

@@ -381,6 +381,12 @@ async fn a_forced_promotion_says_what_may_be_missing() {
         printed.contains("at or after these ends are missing"),
         "{printed}"
     );
+
+    let status = output(&mut command(&source, &target, &["status"])).await;
+    for said in [forced.stderr, status.stdout] {
+        let said = String::from_utf8_lossy(&said);
+        assert!(said.contains("does not freeze the source"), "{said}");
+    }
     publish(&target, "t", 5..6).await;
 }
 
