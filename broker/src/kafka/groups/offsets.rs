@@ -138,10 +138,7 @@ async fn positions(service: &Service, cx: &Context, asked: Wanted, stable: bool)
         let of_topic = known.entry(entry.name.to_string()).or_default();
         of_topic.insert(
             partition.cast_signed(),
-            Ok(Committed {
-                next: finished + 1,
-                annotation,
-            }),
+            Ok(Committed::from_stored(finished, annotation)),
         );
     }
     for (topic, partition) in pending.into_iter().filter(|_| stable) {
