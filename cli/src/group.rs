@@ -100,6 +100,7 @@ pub(crate) enum GroupCommand {
     #[command(
         after_help = "Examples:\n  pubsub group reset billing --to earliest\n  \
                             pubsub group reset billing --topic events --partition 2 --to 1500\n  \
+                            pubsub group reset billing --topic events --partition 2 --shift-by -100\n  \
                             pubsub group reset billing --to 2026-05-01 --dry-run"
     )]
     Reset(reset::ResetArgs),

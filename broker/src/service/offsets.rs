@@ -67,6 +67,10 @@ pub(crate) fn parse_start(text: &str) -> Result<Start, String> {
             Some(_) | None => Ok(Start::Timestamp(ms)),
         };
     }
+    // Rust would parse `+1` as offset 1, although it looks like a step forward.
+    if text.starts_with(['+', '-']) {
+        return Err(format!("an offset cannot have a sign: {STARTS}"));
+    }
     if let Ok(offset) = text.parse() {
         return Ok(Start::Offset(offset));
     }
@@ -465,6 +469,7 @@ mod tests {
         for text in [
             "2026-05-01T09:00:00",
             "-1",
+            "+1",
             "soon",
             "timestamp:",
             "99999999999999999999",

@@ -5,22 +5,27 @@ use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, table};
 use crate::subscribe::start::{meant_as, place, text_of};
-use clap::Args;
+use clap::{ArgGroup, Args};
+use pubsub_client::admin::Admin;
 use pubsub_client::consumer::Start;
 use pubsub_core::ids::GroupId;
 use pubsub_core::wire::admin::{GroupReset, ResetGroupRequest, ResetTo};
 use pubsub_core::wire::error::ProblemCode;
 
-/// Where a group is to go on.
+/// Arguments of `pubsub group reset`.
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("target").required(true).args(["to", "shift_by"]))]
 pub(crate) struct ResetArgs {
     /// The group's name
     #[arg(value_parser = group_name)]
     group: GroupId,
     /// Where to resume: `earliest`, `latest`, an offset, a duration (10m means ten minutes ago), or a time (2026-05-01T09:00,
     /// local time unless it has a zone)
-    #[arg(long, value_name = "WHERE", value_parser = place)]
-    to: Start,
+    #[arg(long, value_name = "WHERE", value_parser = place, allow_negative_numbers = true)]
+    to: Option<Start>,
+    /// Skip N offsets of one partition, or replay them if N is negative. Needs --topic and --partition if there are several
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    shift_by: Option<i64>,
     /// Reset only this topic [default: every topic that the group has read]
     #[arg(long)]
     topic: Option<String>,
@@ -38,25 +43,70 @@ pub(crate) struct ResetArgs {
 
 /// Resets a consumer group's committed offsets.
 pub(super) async fn run(args: ResetArgs) -> Result<(), Failure> {
-    let request = ResetGroupRequest {
+    let mut request = ResetGroupRequest {
         topic: args.topic,
         partitions: (!args.partitions.is_empty()).then_some(args.partitions),
-        to: ResetTo::Text(text_of(args.to)),
+        to: ResetTo::Text(text_of(args.to.unwrap_or(Start::Earliest))),
         dry_run: args.dry_run,
     };
     let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
+    if let Some(shift) = args.shift_by {
+        request = shifted(&admin, &args.group, request, shift).await?;
+    }
+
     let reset = admin.reset_group(args.group.as_str(), &request).await;
     let beyond = reset
         .as_ref()
         .is_err_and(|error| error.problem_code() == Some(ProblemCode::OffsetOutOfRange));
     let reset = known(&admin, reset).await;
-    if let (true, Start::Offset(offset)) = (beyond, args.to)
+    if let (true, Some(Start::Offset(offset))) = (beyond, args.to)
         && let Some(meant) = meant_as(offset)
     {
         return reset.map(drop).map_err(|failure| failure.hint(meant));
     }
     args.output.print(&reset?, shown);
     Ok(())
+}
+
+/// Resolves a shift to an absolute offset, so that a retry cannot apply it twice. A request has one
+/// offset, and a series of them could fail halfway, so a shift is limited to one partition.
+async fn shifted(
+    admin: &Admin,
+    group: &GroupId,
+    request: ResetGroupRequest,
+    shift: i64,
+) -> Result<ResetGroupRequest, Failure> {
+    // This dry run returns the committed offset and the log start, and needs no further grant.
+    let preview = async |topic| {
+        let rewind = ResetGroupRequest {
+            topic,
+            partitions: request.partitions.clone(),
+            to: ResetTo::Text(text_of(Start::Earliest)),
+            dry_run: true,
+        };
+        let reset = known(admin, admin.reset_group(group.as_str(), &rewind).await).await?;
+        match reset.partitions.as_slice() {
+            [only] => Ok(only.clone()),
+            _ => Err(Failure::usage(
+                "--shift-by applies to one partition; specify --topic and one --partition",
+            )),
+        }
+    };
+    let mut rewound = preview(request.topic.clone()).await?;
+    if request.topic.is_none() {
+        // The topic may have more partitions, in which the group has not committed yet.
+        rewound = preview(Some(rewound.topic)).await?;
+    }
+
+    // A group that has fallen behind retention resumes at the log start.
+    let next = u64::try_from(rewound.before).map_or(0, |committed| committed + 1);
+    let next = next.max(rewound.next_offset);
+    Ok(ResetGroupRequest {
+        topic: Some(rewound.topic),
+        partitions: Some(vec![rewound.partition]),
+        to: ResetTo::Offset(next.saturating_add_signed(shift)),
+        dry_run: request.dry_run,
+    })
 }
 
 fn shown(reset: &GroupReset) -> String {

@@ -8,6 +8,9 @@ use pubsub_client::consumer::Start;
 use pubsub_core::wire::moment::{Unit, time_meant};
 use std::time::SystemTime;
 
+const SIGNED: &str = "an offset or a duration cannot have a sign; to move a group relative to its \
+    current offset, use `pubsub group reset --shift-by`";
+
 /// Parses a position in a topic.
 ///
 /// # Errors
@@ -17,6 +20,10 @@ pub(crate) fn place(text: &str) -> Result<Start, String> {
         "earliest" | "beginning" => return Ok(Start::Earliest),
         "latest" | "end" => return Ok(Start::Latest),
         _ => {}
+    }
+    // Rust would parse `+1` as offset 1, although it looks like a step forward.
+    if text.starts_with(['+', '-']) {
+        return Err(SIGNED.to_owned());
     }
     if let Some(number) = text.strip_prefix("timestamp:") {
         return milliseconds(number).map(Start::Timestamp);
@@ -131,6 +138,8 @@ mod tests {
         );
         for text in [
             "-1",
+            "+1",
+            "+10m",
             "",
             "timestamp:",
             "m",

@@ -509,6 +509,58 @@ async fn topics_groups_and_the_cluster_are_shown_as_json() {
     assert!(!text(&output.stdout).contains(&topic.name));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_moves_by_a_shift_and_never_to_a_signed_offset() {
+    let cluster = CLUSTER.get().await;
+    let topic = Topic::create(&cluster, 1, "shifted", "rf=3").await;
+    topic.publish_many(1, (0..10).map(Value::from)).await;
+    let group = unique("g");
+    topic.commit(1, &group, "c1", 5).await.unwrap().expect(200);
+    // Returns the next offset, or the error message.
+    let reset = async |group: &str, options: &str| {
+        let line = format!("group reset {group} -o json {options}");
+        let output = run(&cluster, &line.split(' ').collect::<Vec<_>>()).await;
+        if !output.status.success() {
+            return Err(text(&output.stderr));
+        }
+        let shown: Value = serde_json::from_slice(&output.stdout).unwrap();
+        Ok(shown["partitions"][0]["next_offset"].as_u64().unwrap())
+    };
+
+    for options in ["--to +1", "--to -1", "--to 1 --shift-by 1", "--dry-run"] {
+        let error = reset(&group, options).await.unwrap_err();
+        assert!(error.contains("--shift-by"), "{options}: {error}");
+    }
+    let url = format!("{}/groups/{group}/reset", cluster.url(1));
+    let signed = Http::new().post_json(&url, &json!({"to": "+1"})).await;
+    signed.unwrap().expect(422);
+
+    for (options, next) in [
+        ("--shift-by 3 --dry-run", Some(9)),
+        ("--shift-by +1", Some(7)),
+        ("--shift-by 4", None),
+        ("--shift-by -2", Some(5)),
+        ("--shift-by -100", Some(0)),
+    ] {
+        assert_eq!(reset(&group, options).await.ok(), next, "{options}");
+    }
+
+    let purge = ["topic", "purge", &topic.name, "--before", "4", "--yes"];
+    assert_success(&run(&cluster, &purge).await);
+    assert_eq!(reset(&group, "--shift-by 1").await, Ok(5));
+
+    let wide = Topic::create(&cluster, 1, "shifted", "rf=3&partitions=2").await;
+    let group = unique("g");
+    let commit = json!({"topic": wide.name, "partition": 0, "group_id": group, "offset": -1});
+    let url = format!("{}/commit", cluster.url(1));
+    let committed = Http::new().post_json(&url, &commit).await;
+    committed.unwrap().expect(200);
+    let error = reset(&group, "--shift-by 0").await.unwrap_err();
+    assert!(error.contains("--partition"), "{error}");
+    let one = format!("--shift-by 0 --topic {} --partition 1", wide.name);
+    assert_eq!(reset(&group, &one).await, Ok(0));
+}
+
 /// Replaces `value` with `forged` in a broker's stored batch, and keeps the batch valid. The broker
 /// cannot detect the change by itself, so only a comparison with other replicas reveals it.
 fn forge(data: &Path, value: &str, forged: &str) {
