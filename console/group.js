@@ -69,7 +69,7 @@ export function group(main, signal, place) {
     );
     work.fill((seen.work ?? []).map((on) => [on.topic, on.out, on.retries, on.dying, on.waiting_workers, on.dead_letter_error ? { text: on.dead_letter_error, kind: 'bad' } : { text: on.dead_letter_topic, href: `#/topics/${on.dead_letter_topic}` }]));
     const source = seen.partitions[0]?.topic ?? `'${seen.selectors?.[0]?.topics ?? 'TOPIC'}'`;
-    const readers = seen.work?.length ? work.element : seen.members.length ? members.element : empty('No active consumers. To start one:', `pubsub subscribe ${source} --group-id ${name}`);
+    const readers = seen.work?.length ? work.element : seen.members.length ? members.element : empty('No active consumers. To read without moving this group’s offsets:', `pubsub subscribe ${source}`);
     if (body.lastChild !== readers && !(readers.matches('.empty') && body.querySelector('h2 + .empty'))) put(body, h('h2', 'Offsets'), positions.element, h('h2', seen.work?.length ? 'Workers' : 'Members'), readers);
   });
 }

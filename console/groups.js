@@ -36,7 +36,7 @@ async function load(path, signal, row) {
 }
 
 /** @param {string} topic to suggest @returns {Listed['none']} */
-const none = (topic) => (text) => (text ? empty(`No group matches “${text}”.`) : empty('No groups to show. To create one, start a consumer:', `pubsub subscribe ${topic} --group-id readers`));
+const none = (topic) => (text) => (text ? empty(`No group matches “${text}”.`) : empty('No groups to show. To create one, start a consumer:', `pubsub subscribe ${topic} --group-id NEW_GROUP`));
 
 /** @type {View} */
 export const groups = (main, signal) =>

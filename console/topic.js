@@ -27,7 +27,8 @@ export function topic(main, signal, [name, tab = '']) {
   every(3_000, signal, async () => {
     /** @type {Topic} */
     const seen = await get(`admin/topics/${name}?ends=true`, signal).catch((error) => {
-      if (error.status === 404) put(body, empty('Topic not found. To create it:', `pubsub topic create ${name}`));
+      // The name comes from a link, which must not be able to add a command of its own.
+      if (error.status === 404) put(body, empty('Topic not found. To create it:', `pubsub topic create ${/^[\w.-]+$/.test(name) ? name : 'NAME'}`));
       if (error.status === 403) put(body, empty(error.message));
       throw error;
     });

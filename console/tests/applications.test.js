@@ -272,8 +272,19 @@ test('a group shows its selectors and their defaults, even before a topic matche
   await api('PATCH', 'groups/shippers', { topic: 'shipments.*', max_attempts: 7 });
   const page = await open(2, 'groups/shippers');
   await page.getByRole('table', { name: 'Selectors' }).getByRole('row', { name: 'shipments.* max_attempts: 7' }).waitFor();
-  await sees(page, "pubsub subscribe 'shipments.*' --group-id shippers");
+  await sees(page, "pubsub subscribe 'shipments.*'");
   await capture(page, 'selectors');
+});
+
+test('the command suggested for a stopped group does not consume its backlog', async () => {
+  await api('PATCH', 'groups/stopped', { topic: 'invoices.*', max_attempts: 7 });
+  const page = await open(2, 'groups/stopped');
+  assert.equal(await page.getByText('pubsub subscribe').textContent(), "pubsub subscribe 'invoices.*'");
+});
+
+test('a link cannot add to a suggested command', async () => {
+  const page = await open(2, `topics/${encodeURIComponent('a; echo b')}`);
+  assert.equal(await page.getByText('pubsub topic create').textContent(), 'pubsub topic create NAME');
 });
 
 test('dead letters show their reasons and exact values, and are redriven one at a time or all together', async () => {
