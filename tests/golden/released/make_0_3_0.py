@@ -21,8 +21,9 @@ import struct
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 
 import boto3
@@ -43,8 +44,6 @@ from make_0_2_0 import (
     without,
 )
 
-COMMIT = "ffe5822"
-OUTPUT = base.HERE / "0.3.0"
 #: The head is flushed at half of this size.
 SMALL_SEGMENTS = {"PUBSUB_TEST_SEGMENT_BYTES": "65536"}
 TOPICS: dict[str, Json] = {
@@ -57,6 +56,19 @@ TOPICS: dict[str, Json] = {
 TENANT_TOKEN = "pst_" + "fedcba9876543210" * 4
 BUCKET = "backups"
 S3_KEY_ID, S3_SECRET = "GK" + "1".zfill(24), "1" * 64
+
+
+@dataclass(frozen=True)
+class Release:
+    """A release whose fixtures have this layout, and what it adds to their contents."""
+
+    commit: str
+    output: Path
+    fill: Callable[[Broker], None] = lambda _: None
+    #: Requests that a restored backup must respond to as well.
+    stored: Callable[[Broker], list[Json]] = lambda _: []
+    #: Requests about what only a data directory has.
+    continued: Callable[[Broker], list[Json]] = lambda _: []
 
 
 def deduplicated(broker: Broker, key: str, value: str = "once") -> Json:
@@ -195,24 +207,26 @@ def back_up_to_bucket(program: str, broker: Broker, endpoint: str) -> None:
         subprocess.run(command, env=access | key, check=True)
 
 
-def download_bucket(endpoint: str) -> None:
+def download_bucket(release: Release, endpoint: str) -> None:
     session = boto3.Session(S3_KEY_ID, S3_SECRET, region_name="us-east-1")
     for found in session.resource("s3", endpoint_url=endpoint).Bucket(BUCKET).objects.all():
-        file = OUTPUT / "bucket" / found.key
+        file = release.output / "bucket" / found.key
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_bytes(found.get()["Body"].read())
 
 
-def keep_volume(data: Path, name: str) -> None:
+def keep_volume(release: Release, data: Path, name: str) -> None:
     copy = shutil.copytree(data, data.with_suffix(".copy"))
-    keep(copy, OUTPUT / name)
-    shutil.copytree(copy / "segments", OUTPUT / name / "segments")
+    keep(copy, release.output / name)
+    shutil.copytree(copy / "segments", release.output / name / "segments")
     with closing(sqlite3.connect(copy / "key-index.sqlite")) as index:
         index.execute("PRAGMA wal_checkpoint(TRUNCATE)")
-    shutil.copy(copy / "key-index.sqlite", OUTPUT / name)
+    shutil.copy(copy / "key-index.sqlite", release.output / name)
 
 
-def write_volume(program: str, name: str, environment: dict[str, str], scratch: Path, endpoint: str) -> str:
+def write_volume(
+    release: Release, program: str, name: str, environment: dict[str, str], scratch: Path, endpoint: str
+) -> str:
     """Write a data directory, and the backups of the plain one. Return the receipt of a job in flight."""
     data, is_plain = scratch / name, name == "plain"
     with running(program, data, CLOCK_MS, environment | SMALL_SEGMENTS) as broker:
@@ -222,6 +236,7 @@ def write_volume(program: str, name: str, environment: dict[str, str], scratch: 
         receipt = base.fill_queues(broker)
         base.fill_delays_and_grants(broker)
         fill_new_features(broker)
+        release.fill(broker)
         flush_head(broker)
         if is_plain:
             back_up_to_bucket(program, broker, endpoint)
@@ -230,19 +245,24 @@ def write_volume(program: str, name: str, environment: dict[str, str], scratch: 
         fill_head(broker)
         if is_plain:
             back_up_to_bucket(program, broker, endpoint)
-            subprocess.run([program, "backup", OUTPUT / "backup", "--quiet", "--brokers", broker.url], check=True)
+            subprocess.run(
+                [program, "backup", release.output / "backup", "--quiet", "--brokers", broker.url], check=True
+            )
         else:
-            keep_volume(data, name)
+            keep_volume(release, data, name)
     if is_plain:
-        keep_volume(data, name)
+        keep_volume(release, data, name)
     return receipt
 
 
-def record_starts(program: str, name: str, environment: dict[str, str], scratch: Path, receipt: str) -> None:
+def record_starts(
+    release: Release, program: str, name: str, environment: dict[str, str], scratch: Path, receipt: str
+) -> None:
     def first(broker: Broker) -> list[Json]:
-        return base.stored(broker) + stored(broker) + base.continued(broker, receipt) + continued(broker)
+        found = base.stored(broker) + stored(broker) + release.stored(broker)
+        return found + base.continued(broker, receipt) + continued(broker) + release.continued(broker)
 
-    data = shutil.copytree(OUTPUT / name, scratch / f"{name}.replayed")
+    data = shutil.copytree(release.output / name, scratch / f"{name}.replayed")
     starts = []
     for after_ms, more, requests in [
         (600_000, {}, first),
@@ -253,30 +273,30 @@ def record_starts(program: str, name: str, environment: dict[str, str], scratch:
         with running(program, data, CLOCK_MS + after_ms, environment | more) as broker:
             settings = f'"clock_ms": {CLOCK_MS + after_ms}, "environment": {json.dumps(environment | more)}'
             starts.append(f'{{{settings}, "exchanges": {base.lines(requests(broker))}}}')
-    (OUTPUT / f"{name}.json").write_text("[\n" + ",\n".join(starts) + "\n]\n")
+    (release.output / f"{name}.json").write_text("[\n" + ",\n".join(starts) + "\n]\n")
 
 
-def record_restore(program: str, scratch: Path) -> None:
+def record_restore(release: Release, program: str, scratch: Path) -> None:
     with running(program, scratch / "restored", CLOCK_MS + 600_000, {}) as broker:
-        subprocess.run([program, "restore", OUTPUT / "backup", "--quiet", "--brokers", broker.url], check=True)
-        found = [*base.restored(broker), *stored(broker), broker.do("GET /admin/grants")]
+        subprocess.run([program, "restore", release.output / "backup", "--quiet", "--brokers", broker.url], check=True)
+        found = [*base.restored(broker), *stored(broker), *release.stored(broker), broker.do("GET /admin/grants")]
         found.append(base.take(broker, "mailers", 10))
-    (OUTPUT / "backup.json").write_text(base.lines(found) + "\n")
+    (release.output / "backup.json").write_text(base.lines(found) + "\n")
 
 
-def main(program: str) -> None:
-    shutil.rmtree(OUTPUT, ignore_errors=True)
-    OUTPUT.mkdir()
-    base.copy_sources(COMMIT, OUTPUT)
+def main(release: Release, program: str) -> None:
+    shutil.rmtree(release.output, ignore_errors=True)
+    release.output.mkdir()
+    base.copy_sources(release.commit, release.output)
 
     with tempfile.TemporaryDirectory() as directory, s3_server(Path(directory)) as endpoint:
         scratch = Path(directory)
         for name, environment in [("plain", {}), ("encrypted", {"PUBSUB_STORAGE_KEY": KEY})]:
-            receipt = write_volume(program, name, environment, scratch, endpoint)
-            record_starts(program, name, environment, scratch, receipt)
-        download_bucket(endpoint)
-        record_restore(program, scratch)
+            receipt = write_volume(release, program, name, environment, scratch, endpoint)
+            record_starts(release, program, name, environment, scratch, receipt)
+        download_bucket(release, endpoint)
+        record_restore(release, program, scratch)
 
 
 if __name__ == "__main__":
-    main(os.path.abspath(sys.argv[1]))
+    main(Release("ffe5822", base.HERE / "0.3.0"), os.path.abspath(sys.argv[1]))

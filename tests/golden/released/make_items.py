@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes `VERSION/rust/items.rs` for each release: `make_items.py CACHE_DIRECTORY`.
+"""Writes `VERSION/rust/items.rs` for each release that has none yet: `make_items.py CACHE_DIRECTORY`.
 
 Such a file uses every public item of the release's Rust client, and so compiles only while none of them has broken. It holds only
 the checks that the files of earlier releases lack. The directory keeps rustdoc's output between runs.
@@ -18,7 +18,7 @@ from rust_api import CORE, Api, Inexpressible, Item, Syntax, angled, declared
 from rustdoc import Json, describe
 
 HERE = Path(__file__).resolve().parent
-RELEASES = {"0.1.0": "4d43483", "0.2.0": "6317a83", "0.3.0": "ffe5822"}
+RELEASES = {"0.1.0": "4d43483", "0.2.0": "6317a83", "0.3.0": "ffe5822", "0.4.0": "770951b"}
 
 # The checks that are left out because a later release broke them, by release and subject. The later release's file checks the
 # item as it has been since. A break that is not released yet does not belong here.
@@ -82,27 +82,42 @@ class Check:
     part: str = ""
     separator: str = " "
 
+    def is_in(self, line: str) -> bool:
+        """Returns whether a line of a generated file includes this check."""
+        start, _, end = self.template.partition(PARTS)
+        if not (line.startswith(start) and line.endswith(end)):
+            return False
+        parts = line.removeprefix(start).removesuffix(end)
+        return f"{self.separator}{self.part}{self.separator}" in f"{self.separator}{parts}{self.separator}"
+
 
 def main(cache: Path) -> None:
-    written: set[tuple[str, str]] = set()
+    earlier: list[str] = []
     through_core: set[str] = set()
     for version, commit in RELEASES.items():
+        file = HERE / version / "rust" / "items.rs"
+        if file.exists():
+            earlier += unnumbered_lines(file)
+            continue
+
         api = Api(describe(commit, cache))
         generator = Generator(api, through_core)
         checks = without_omitted(list(generator.checks()), OMITTED.get(version, {}))
         if not api.exports_wire:
             through_core |= {path for paths in api.paths.values() for path in paths if path.startswith(CORE)}
 
-        new = [check for check in checks if (check.template, check.part) not in written]
-        written |= {(check.template, check.part) for check in new}
-
+        new = [check for check in checks if not any(map(check.is_in, earlier))]
         imports = "" if api.exports_wire else "use pubsub_core::{ids, wire};\n"
-        file = HERE / version / "rust" / "items.rs"
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text(HEAD.format(version=version, imports=imports) + "\n" + "".join(lines(new)))
+        earlier += unnumbered_lines(file)
 
         counts = ", ".join(f"{kind} {count}" for kind, count in sorted(generator.counts.items()))
         print(f"{version}: {len(checks)} checks, {len(new)} of them new. Items: {counts}")
+
+
+def unnumbered_lines(file: Path) -> list[str]:
+    return re.sub(r"\bfn f\d+", f"fn {NAME}", file.read_text()).splitlines()
 
 
 def without_omitted(checks: list[Check], omitted: dict[str, str]) -> list[Check]:
@@ -247,7 +262,8 @@ class Generator:
 
     def associated_items(self, item: Item) -> Iterator[Check]:
         for block in self.api.items(item, item.inner["impls"]):
-            if block.inner["trait"]:
+            # `#[serde(remote = "Self")]` derives functions that only repeat those of serde's traits.
+            if block.inner["trait"] or "automatically_derived" in block.json["attrs"]:
                 continue
 
             type = self.syntax(item).type(block.inner["for"])

@@ -28,6 +28,17 @@ ENGINE_TYPES = {
     "WorkingOn",
 }
 
+# The types of `pubsub-api` that the core re-exports from a module with another name.
+CORE_MODULES = {
+    "Acks": "partition",
+    "Advice": "control::leave",
+    "Condition": "group::work",
+    "LeaveRequest": "control::leave",
+    "Marks": "group::redrive",
+    "TopicConfig": "control::image",
+    "WaitingFor": "group::work",
+}
+
 # rustdoc reports where an item is defined, which is often a private module. These are the public paths, by crate and name.
 FOREIGN_PATHS = {
     ("bytes", "Bytes"): "bytes::Bytes",
@@ -154,6 +165,8 @@ class Api:
             path = self.paths[item][0]
             is_imported = path.startswith(CLIENT) or is_wire_path(path)
             return path.partition("::")[2] if is_imported else path
+        if item.name in CORE_MODULES:
+            return f"{CORE}::{CORE_MODULES[item.name]}::{item.name}"
         if item in self.core_paths:
             return self.core_paths[item][0]
         raise Inexpressible(f"{item.name}, which has no public path")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import subprocess
 import tempfile
 from pathlib import Path
@@ -45,10 +44,13 @@ def run_rustdoc(commit: str, destination: Path) -> None:
         rustdoc.write_text(RUSTDOC)
         rustdoc.chmod(0o755)
 
+        # Since 0.4.0, the client depends on `pubsub-api` instead of the core. The core re-exports its modules.
+        contract = "api" if (work / "api").exists() else "core"
         cargo = os.environ.get("CARGO", "cargo")
-        command = [cargo, "doc", "--locked", "--no-deps", "-p", "pubsub-client", "-p", "pubsub-core"]
+        command = [cargo, "doc", "--locked", "--no-deps", "-p", "pubsub-client", "-p", f"pubsub-{contract}"]
         subprocess.run(command, cwd=work, check=True, env={**os.environ, "RUSTDOC": str(rustdoc)})
 
         target = work / os.environ.get("CARGO_TARGET_DIR", "target")
-        for crate in CRATES:
-            shutil.move(target / "doc" / f"{crate}.json", destination / f"{crate}.json")
+        for crate, source in zip(CRATES, ("client", contract)):
+            description = (target / "doc" / f"pubsub_{source}.json").read_text()
+            (destination / f"{crate}.json").write_text(description.replace("pubsub_api", "pubsub_core"))

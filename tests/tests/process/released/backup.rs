@@ -75,12 +75,12 @@ async fn a_backup_of_0_2_0_is_restored_with_its_offsets_timestamps_and_groups() 
     replay_http(&cluster, exchanges.iter().find(reads_it).unwrap()).await;
 }
 
-/// Restores a backup that version 0.3.0 wrote. The broker's clock is set back to the time at which
+/// Restores a backup that `version` wrote. The broker's clock is set back to the time at which
 /// the backup was recorded, so that the backup's delayed records are still pending.
-async fn restores_as_0_3_0_did(source: &str, environment: &[(&str, &str)]) {
+async fn restores_as_the_release_did(version: &str, source: &str, environment: &[(&str, &str)]) {
     let clock = (
         "PUBSUB_TEST_WALL_OFFSET_MS".to_owned(),
-        clock_offset_ms(&list("0.3.0/plain.json")[0]),
+        clock_offset_ms(&list(&format!("{version}/plain.json"))[0]),
     );
     let settings = Settings {
         brokers: 1,
@@ -92,18 +92,32 @@ async fn restores_as_0_3_0_did(source: &str, environment: &[(&str, &str)]) {
 
     restore(&cluster, source, environment).await;
 
-    for then in &list("0.3.0/backup.json") {
+    for then in &list(&format!("{version}/backup.json")) {
         replay_http(&cluster, then).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_of_0_3_0_is_restored_with_its_queues_delays_and_tenants() {
-    restores_as_0_3_0_did(fixture("0.3.0/backup").to_str().unwrap(), &[]).await;
+    restores_as_the_release_did("0.3.0", fixture("0.3.0/backup").to_str().unwrap(), &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_of_0_4_0_is_restored_with_its_selectors_and_job_states() {
+    restores_as_the_release_did("0.4.0", fixture("0.4.0/backup").to_str().unwrap(), &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn incremental_backups_of_0_3_0_are_restored_from_a_bucket_with_and_without_encryption() {
+    restores_from_a_bucket("0.3.0").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn incremental_backups_of_0_4_0_are_restored_from_a_bucket_with_and_without_encryption() {
+    restores_from_a_bucket("0.4.0").await;
+}
+
+async fn restores_from_a_bucket(version: &str) {
     let server = Server::start().await;
     let endpoint = format!("http://{}", server.address);
     // Install the default TLS crypto provider. Ignore the error, which only means that another test
@@ -117,7 +131,7 @@ async fn incremental_backups_of_0_3_0_are_restored_from_a_bucket_with_and_withou
         .with_secret_access_key(SECRET_KEY)
         .build()
         .unwrap();
-    let bucket = fixture("0.3.0/bucket");
+    let bucket = fixture(&format!("{version}/bucket"));
     for file in files(&bucket) {
         let content = std::fs::read(bucket.join(&file)).unwrap();
         store
@@ -131,7 +145,7 @@ async fn incremental_backups_of_0_3_0_are_restored_from_a_bucket_with_and_withou
         ("AWS_ACCESS_KEY_ID", KEY_ID),
         ("AWS_SECRET_ACCESS_KEY", SECRET_KEY),
     ];
-    restores_as_0_3_0_did(&format!("s3://{BUCKET}/plain"), &environment).await;
+    restores_as_the_release_did(version, &format!("s3://{BUCKET}/plain"), &environment).await;
     environment.push(("PUBSUB_BACKUP_KEY", KEY));
-    restores_as_0_3_0_did(&format!("s3://{BUCKET}/encrypted"), &environment).await;
+    restores_as_the_release_did(version, &format!("s3://{BUCKET}/encrypted"), &environment).await;
 }

@@ -39,6 +39,22 @@ mod guide_publish_0_3_0;
 mod guide_work_0_3_0;
 
 #[rustfmt::skip]
+#[path = "../../../golden/released/0.4.0/rust/example_consume.rs"]
+mod example_consume_0_4_0;
+#[rustfmt::skip]
+#[path = "../../../golden/released/0.4.0/rust/example_publish.rs"]
+mod example_publish_0_4_0;
+#[rustfmt::skip]
+#[path = "../../../golden/released/0.4.0/rust/guide_consume.rs"]
+mod guide_consume_0_4_0;
+#[rustfmt::skip]
+#[path = "../../../golden/released/0.4.0/rust/guide_publish.rs"]
+mod guide_publish_0_4_0;
+#[rustfmt::skip]
+#[path = "../../../golden/released/0.4.0/rust/guide_work.rs"]
+mod guide_work_0_4_0;
+
+#[rustfmt::skip]
 #[path = "../../../golden/released/0.1.0/rust/items.rs"]
 mod items_0_1_0;
 #[rustfmt::skip]
@@ -47,3 +63,6 @@ mod items_0_2_0;
 #[rustfmt::skip]
 #[path = "../../../golden/released/0.3.0/rust/items.rs"]
 mod items_0_3_0;
+#[rustfmt::skip]
+#[path = "../../../golden/released/0.4.0/rust/items.rs"]
+mod items_0_4_0;

@@ -98,6 +98,16 @@ async fn the_same_holds_for_an_encrypted_data_directory_of_0_3_0_after_a_crash()
     behaves_as_the_release_did("0.3.0/encrypted").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn selectors_job_states_and_mirrors_of_0_4_0_continue() {
+    behaves_as_the_release_did("0.4.0/plain").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_same_holds_for_an_encrypted_data_directory_of_0_4_0_after_a_crash() {
+    behaves_as_the_release_did("0.4.0/encrypted").await;
+}
+
 /// Imitates the peer listener of a 0.2.0 broker that has no cluster secret. It accepts the
 /// handshake of every link that another broker opens.
 async fn accept_links_like_0_2_0(listener: TcpListener) {
