@@ -3,8 +3,8 @@
 # An argument names the commit of an earlier release. PUBSUB_RELEASED_PROGRAM names an existing program instead.
 set -euo pipefail
 
-# Version 0.3.0.
-last_release=ffe5822c6846e5497c89ec20c9f973a87298ed1d
+# Version 0.4.0.
+last_release=770951b1086cd328bf750663ff27a5fa3727ce5b
 commit=${1:-$last_release}
 root=$(cd "$(dirname "$0")/.." && pwd)
 cache=${PUBSUB_RELEASED_CACHE:-$HOME/.cache/pubsub/released}

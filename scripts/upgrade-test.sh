@@ -1,12 +1,14 @@
 #!/usr/bin/env bash
-# Upgrades a cluster from the last release to this checkout under load (tests/upgrade).
+# Upgrades a cluster to this checkout under load (tests/upgrade): from the last release, and from 0.3.0, whose volumes are migrated.
 # --quick skips the ten minutes after which the feature level could rise.
-# PUBSUB_PROGRAM, PUBSUB_RELEASED_PROGRAM and PUBSUB_OUTDATED_PROGRAM (0.2.0) name existing programs; otherwise they are built.
+# PUBSUB_PROGRAM, PUBSUB_RELEASED_PROGRAM, PUBSUB_OLDER_PROGRAM (0.3.0) and PUBSUB_OUTDATED_PROGRAM (0.2.0) name existing programs;
+# otherwise they are built.
 set -euo pipefail
 
 root=$(cd "$(dirname "$0")/.." && pwd)
 venv=${PUBSUB_CLIENTS_CACHE:-$HOME/.cache/pubsub/clients}/upgrade
 release_0_2_0=6317a832c142a4fe01164a17f04260dce7ad13ff
+release_0_3_0=ffe5822c6846e5497c89ec20c9f973a87298ed1d
 selection=()
 case ${1:-} in
 '') ;;
@@ -25,7 +27,10 @@ PUBSUB_RELEASED_PROGRAM=$("$root/scripts/released.sh")
 if [ -z "${PUBSUB_OUTDATED_PROGRAM:-}" ]; then
     PUBSUB_OUTDATED_PROGRAM=$(PUBSUB_RELEASED_PROGRAM='' "$root/scripts/released.sh" "$release_0_2_0")
 fi
-export PUBSUB_PROGRAM PUBSUB_RELEASED_PROGRAM PUBSUB_OUTDATED_PROGRAM
+if [ -z "${PUBSUB_OLDER_PROGRAM:-}" ]; then
+    PUBSUB_OLDER_PROGRAM=$(PUBSUB_RELEASED_PROGRAM='' "$root/scripts/released.sh" "$release_0_3_0")
+fi
+export PUBSUB_PROGRAM PUBSUB_RELEASED_PROGRAM PUBSUB_OLDER_PROGRAM PUBSUB_OUTDATED_PROGRAM
 
 # An environment whose creation was interrupted has no pip.
 "$venv/bin/python" -m pip --version >/dev/null 2>&1 || "${PYTHON:-python3}" -m venv --clear "$venv"

@@ -1,4 +1,4 @@
-"""Discovery and three brokers with authentication, each running the released program or the current one."""
+"""Discovery and three brokers with authentication, each running a released program or the current one."""
 
 from __future__ import annotations
 
@@ -34,21 +34,21 @@ def run(path: str, *arguments: str) -> str:
 class Deployment:
     """The processes, and an HTTP client for them. They exit when this process does, with their standard input."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, issuer: str = RELEASED) -> None:
         self.directory = directory
         #: Periods in which leaders were changed on purpose, in seconds since 1970.
         self.disruptions: list[tuple[float, float]] = []
-        #: Token and ticket are issued by the release, and must stay valid.
-        self.credentials = json.loads(run(RELEASED, "token", "new", "--output", "json"))
-        self._ticket = run(RELEASED, "token", "--for", "8h")
+        #: Token and ticket are issued by a released program, and must stay valid.
+        self.credentials = json.loads(run(issuer, "token", "new", "--output", "json"))
+        self._ticket = run(issuer, "token", "--for", "8h")
         self._discovery_port = free_port()
         self._ports = {broker: [free_port() for _ in range(4)] for broker in BROKERS}
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self._turns = itertools.count()
         self._http = httpx.Client(trust_env=False, timeout=30 * SCALE)
 
-    def found(self, path: str = RELEASED) -> None:
-        """Start a new cluster, by default of the last release."""
+    def found(self, path: str) -> None:
+        """Start a new cluster."""
         self._start_discovery(path)
         for broker in BROKERS:
             self.start(broker, path)

@@ -9,7 +9,7 @@ import { fileURLToPath } from 'node:url';
 import { Cluster, ROOT } from './cluster.js';
 
 const README = 'clients/javascript/README.md';
-/** Precedes the examples that are left out when the brokers are those of the last release. */
+/** Precedes the examples that are left out when the brokers are those of 0.3.0. */
 const NEW = '<!-- requires brokers of 0.4.0 -->\n';
 /** Where `pubsub-client` is found from. */
 const HERE = dirname(fileURLToPath(import.meta.url));

@@ -14,7 +14,7 @@ from cluster import ROOT, Cluster
 
 DOCUMENTS = ["clients/python/README.md"]
 _FENCE = re.compile(r"^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-#: Precedes the examples that are left out when the brokers are those of the last release.
+#: Precedes the examples that are left out when the brokers are those of 0.3.0.
 _NEW = "<!-- requires brokers of 0.4.0 -->\n"
 
 
