@@ -3,12 +3,13 @@
 //! with 503 if the broker cannot decide yet.
 
 use crate::service::context::Context;
-use crate::service::error::ServiceResult;
+use crate::service::error::{ServiceError, ServiceResult};
 use pubsub_core::access::{Action, Permission, What};
 use pubsub_core::control::image::{Image, TopicEntry};
 use pubsub_core::group::GroupDescription;
 use pubsub_core::group::kafka::CONSUMER;
 use pubsub_core::group::transactions::Participants;
+use pubsub_core::group::work::SettingsChange;
 use pubsub_core::ids::{GroupId, TopicId};
 
 /// The permission that a kind of request requires. It covers only what can be checked from the
@@ -117,6 +118,30 @@ impl Context {
     /// Requires the `read` or `manage` permission on a topic, as a reset of a group's offsets does.
     pub(super) fn may_skip_records(&self, topic: &str) -> ServiceResult<()> {
         Ok(self.principal.may_reset(topic)?)
+    }
+
+    /// Requires the permission to skip records in every topic that retains them for `group`,
+    /// whether or not the group has begun to read it.
+    pub(super) fn may_skip_retained(&self, group: &GroupId, image: &Image) -> ServiceResult<()> {
+        let topics = image.topics.values();
+        topics
+            .filter(|entry| entry.config.retention_groups().contains(group))
+            .try_for_each(|entry| self.may_skip_records(entry.name.as_str()))
+            .map_err(|error| {
+                // The original message would reveal the topic's name.
+                let detail = "this can skip records, so it needs read or manage on each topic \
+                    whose retention_groups name the group";
+                ServiceError::new(error.code(), detail)
+            })
+    }
+
+    /// Requires the permission on a topic that a change of its queue's settings needs.
+    pub(super) fn may_configure(&self, topic: &str, change: &SettingsChange) -> ServiceResult<()> {
+        if change.skips_records() {
+            self.may_skip_records(topic)
+        } else {
+            self.may_use_topic(topic)
+        }
     }
 
     /// Requires the permission to look up a topic's offsets.

@@ -375,28 +375,9 @@ pub(crate) async fn delete(service: &Service, cx: &Context, group: &GroupId) -> 
         // A group's owner can delete it even after losing access to its topics. The exception is a
         // topic that retains records for the group: consumers that then restarted at the end would
         // make it delete records that nobody has processed.
-        //
-        // If the group is not found, send the deletion anyway. The coordinator may hold state that
-        // a description does not show.
-        match service.describe_group(group).await {
-            Ok(description) => {
-                let image = service.image().await?;
-                let read = description.committed.iter().map(|(topic, ..)| topic);
-                let topics = read.chain(
-                    description
-                        .working_on
-                        .iter()
-                        .map(|working_on| &working_on.topic),
-                );
-                for entry in topics.filter_map(|topic| image.topics.get(topic)) {
-                    if entry.config.retention_groups().contains(group) {
-                        cx.principal.may_reset(entry.name.as_str())?;
-                    }
-                }
-            }
-            Err(error) if error.code() == ProblemCode::GroupNotFound => {}
-            Err(error) => return Err(error),
-        }
+        let image = service.image().await?;
+        cx.may_skip_retained(group, &image)?;
+
         service
             .change_group(cx, "group.delete", group, requests::delete(group.clone()))
             .await

@@ -43,8 +43,8 @@ pub(crate) async fn configure(
             return defaults::configure(service, cx, &group, &request).await;
         }
 
-        cx.may_use_topic(&request.topic)?;
         let mut change = change(&request)?;
+        cx.may_configure(&request.topic, &change)?;
         change.dead_letter_principal =
             principal_to_store(cx, &group, &request, change.dead_letter_topic.as_ref())?;
         let topic = service.user_topic(cx, &request.topic).await?;

@@ -147,6 +147,13 @@ pub struct SettingsChange {
 }
 
 impl SettingsChange {
+    /// Returns whether the change can make a queue finish records without delivering them.
+    pub fn skips_records(&self) -> bool {
+        self.begin.as_ref().is_some_and(|it| *it != Begin::Earliest)
+            || self.filter.as_ref().is_some_and(|it| !it.is_empty())
+            || self.dead_letters.is_some_and(|it| it.is_own())
+    }
+
     /// Returns the change that has the effect of this one followed by `later`.
     #[must_use]
     pub fn then(self, later: Self) -> Self {

@@ -276,3 +276,43 @@ async fn only_a_dead_letter_topic_other_than_the_default_needs_its_own_grant() {
         .expect(status);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn whatever_skips_records_needs_the_permissions_of_a_reset() {
+    let cluster = CLUSTER.get().await;
+    let name = "skipping";
+    let rights = json!({"groups": [name], "allow": ["read", "manage"]});
+    let token = granted(&cluster, name, rights).await;
+    let send = async |token: &str, operation: &str, body: &serde_json::Value| {
+        ask_at(&cluster, 1, Some(token), operation, Some(body)).await
+    };
+    let root = super::administrator();
+    let topic = json!({"name": name, "rf": 1, "retention_groups": [name]});
+    let created = send(&root, "POST /admin/topics?wait=ready", &topic).await;
+    created.expect(200);
+
+    let configure = "PATCH /groups/skipping";
+    let skipping = [
+        json!({"topic": "*", "defaults_only": true, "from": "latest"}),
+        json!({"topic": "*", "defaults_only": true, "from_duration": "PT1S"}),
+        json!({"topic": name, "from": "latest"}),
+        json!({"topic": name, "filter": [{"equals": "nothing"}]}),
+        json!({"topic": name, "dead_letters": "own"}),
+    ];
+    for (allow, status) in [("publish", 403), ("read", 200)] {
+        let grant =
+            json!({"service_accounts": ["shop/skipping"], "topics": [name], "allow": [allow]});
+        let put = send(&root, "PUT /admin/grants/skipping-topic", &grant).await;
+        put.expect(200);
+
+        for settings in &skipping {
+            let response = send(&token, configure, settings).await;
+            assert_eq!(response.status, status, "{allow} {settings}: {response}");
+        }
+        let deleted = ask_at(&cluster, 1, Some(&token), "DELETE /groups/skipping", None).await;
+        deleted.expect(status);
+
+        let harmless = json!({"topic": name, "from": "earliest", "filter": [], "paused": true});
+        send(&token, configure, &harmless).await.expect(200);
+    }
+}

@@ -134,7 +134,7 @@ async fn may_store(
         }
         Ok(())
     } else if is_configuration(selector, defaults) {
-        service.may_configure_queues(cx, group).await
+        service.may_configure_queues(cx, group, defaults).await
     } else {
         Err(forbidden)
     }

@@ -47,7 +47,7 @@ impl Service {
     ) -> ServiceResult<()> {
         const ACTION: &str = "group.configure";
         self.may_change_share_group(cx, ACTION, group).await?;
-        let allowed = self.may_configure_queues(cx, group);
+        let allowed = self.may_configure_queues(cx, group, &change);
         cx.audit_if_forbidden(ACTION, group.as_str(), allowed)
             .await?;
         if validate_only || change == SettingsChange::default() {
@@ -173,16 +173,22 @@ impl Service {
         &self,
         cx: &Context,
         group: &GroupId,
+        change: &SettingsChange,
     ) -> ServiceResult<()> {
         let description = self.describe_if_any(group).await?;
         let image = self.image().await?;
+        if change.skips_records() {
+            cx.may_skip_retained(group, &image)?;
+        }
+
         for queue in &description.working_on {
             // The queue of a deleted topic keeps its settings for the next topic of that name.
             let name = image.topics.get(&queue.topic).map(|entry| &entry.name);
             if let Some(name) = name.or(queue.settings.topic_name.as_ref()) {
-                cx.may_use_topic(name.as_str()).map_err(|error| {
+                cx.may_configure(name.as_str(), change).map_err(|error| {
                     // The original message would reveal the topic's name.
-                    let detail = "changing a group's settings needs a grant on each of its topics";
+                    let detail = "changing a group's settings needs a grant on each of its topics, \
+                        with read or manage if the settings skip records";
                     ServiceError::new(error.code(), detail)
                 })?;
             }
