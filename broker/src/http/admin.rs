@@ -124,9 +124,10 @@ impl Admin {
             .topics
             .get(&applied.topic)
             .ok_or_else(|| topic_not_found(name.as_str()))?;
+        let cx = &self.whole.cx;
         Ok((
             applied.at,
-            crate::service::describe::describe(&self.app, &image, applied.topic, entry),
+            crate::service::describe::describe(&self.app, cx, &image, applied.topic, entry),
         ))
     }
 }

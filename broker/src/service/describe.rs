@@ -5,8 +5,8 @@ use crate::service::context::Context;
 use crate::service::error::{ServiceResult, topic_not_found};
 use crate::service::topics::Topic;
 use pubsub_core::access::GrantSpecs;
-use pubsub_core::control::image::{BrokerState, Image, PartitionEntry, TopicEntry};
-use pubsub_core::ids::{BrokerId, TopicId, TopicPartition};
+use pubsub_core::control::image::{BrokerState, Image, PartitionEntry, TopicConfig, TopicEntry};
+use pubsub_core::ids::{BrokerId, GroupId, TopicId, TopicPartition};
 use pubsub_core::partition::{ReplicaView, Role};
 use pubsub_core::wire::admin::{
     BrokerDescription, BrokerStanding, ControllerDescription, PartitionDescription,
@@ -14,6 +14,9 @@ use pubsub_core::wire::admin::{
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// Stands for the retention groups that the caller may not see.
+const HIDDEN_GROUP: &str = "(hidden)";
 
 impl Service {
     /// Returns the topic with the given name, if the caller has at least one permission on it.
@@ -78,7 +81,7 @@ impl Service {
             .topics
             .get(&topic.id)
             .ok_or_else(|| topic_not_found(name))?;
-        let mut described = describe(self, &image, topic.id, entry);
+        let mut described = describe(self, cx, &image, topic.id, entry);
         if ends {
             add_ends(self, std::slice::from_mut(&mut described)).await;
         }
@@ -98,6 +101,7 @@ pub(crate) fn followers(entry: &PartitionEntry) -> Vec<BrokerId> {
 /// Describes a topic.
 pub(crate) fn describe(
     service: &Service,
+    cx: &Context,
     image: &Image,
     id: TopicId,
     entry: &TopicEntry,
@@ -126,9 +130,24 @@ pub(crate) fn describe(
             .collect(),
         partition_count: entry.partitions.len(),
         replication_factor: entry.config.replication_factor,
-        config: entry.config.clone(),
+        config: visible_config(cx, &entry.config),
         partitions,
     }
+}
+
+/// Returns a topic's settings without the names of groups that the caller may not see. They are
+/// replaced rather than omitted, because a backup or a mirror without them would delete records
+/// that they have not finished.
+pub(super) fn visible_config(cx: &Context, config: &TopicConfig) -> TopicConfig {
+    let shown = |group: GroupId| match cx.lists_group(group.as_str()) {
+        true => group,
+        false => GroupId::try_from(HIDDEN_GROUP).expect("a valid name"),
+    };
+    let groups = config.retention_groups().into_iter().map(shown).collect();
+
+    let mut visible = config.clone();
+    visible.set_retention_groups(&groups);
+    visible
 }
 
 pub(crate) fn describe_partitions(

@@ -53,7 +53,7 @@ pub(crate) async fn list(service: &Service, cx: &Context, all: bool) -> ServiceR
             settings: TopicSettings {
                 partitions: u32::try_from(entry.partitions.len()).expect("bounded by limits"),
                 grown: entry.grown,
-                config: entry.config.clone(),
+                config: super::describe::visible_config(cx, &entry.config),
             },
             mirror: entry.mirroring.status(now_ms),
             copied_ends: entry.mirroring.copied_ends.clone(),

@@ -97,7 +97,7 @@ pub(crate) async fn create(State(app): State<App>, whole: Whole) -> ServiceResul
         warnings: Vec::new(),
     };
     if names_groups && let Some(entry) = image.topics.get(&outcome.topic) {
-        let topic = describe(&app, &image, outcome.topic, entry);
+        let topic = describe(&app, &whole.cx, &image, outcome.topic, entry);
         response.warnings = app.retention_warnings(&whole.cx, &topic).await;
     }
     Ok(answer(outcome.at, response))

@@ -59,7 +59,7 @@ pub(crate) async fn topics(
     // lists, and describing every topic for each page would be wasteful.
     let shown = shown.into_iter().take(limit);
     let mut topics: Vec<_> = shown
-        .map(|(id, entry)| describe(&app, &image, id, entry))
+        .map(|(id, entry)| describe(&app, &call.cx, &image, id, entry))
         .collect();
     if ends {
         add_ends(&app, &mut topics).await;

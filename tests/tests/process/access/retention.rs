@@ -53,3 +53,27 @@ async fn the_retention_of_dead_letters_requires_manage_on_their_topic() {
     let topic = ask_at(&cluster, 1, Some(&root), describe, None).await;
     assert_eq!(topic.expect(200)["config"]["retention_ms"], 3_600_000);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_topic_shows_only_the_retention_groups_that_the_caller_may_see() {
+    let cluster = CLUSTER.get().await;
+    let topic = json!({"name": "masked", "rf": 1, "retention_groups": ["masked", "rival"]});
+    root_json(&cluster, "POST /admin/topics", Some(&topic)).await;
+    let rights = json!({"topics": ["masked"], "groups": ["masked"], "allow": ["read", "manage"]});
+    let token = granted(&cluster, "masked", rights).await;
+
+    let unrelated = json!({"retention_ms": 60_000});
+    for (operation, body) in [
+        ("GET /admin/topics/masked", None),
+        ("GET /admin/topics", None),
+        ("GET /admin/mirrors?all=true", None),
+        ("PATCH /admin/topics/masked", Some(&unrelated)),
+    ] {
+        let text = ask(&cluster, Some(&token), operation, body).await.text();
+        let is_masked = text.contains(r#"["(hidden)","masked"]"#) && !text.contains("rival");
+        assert!(is_masked, "{operation}: {text}");
+    }
+
+    let config = &root_json(&cluster, "GET /admin/topics/masked", None).await["config"];
+    assert_eq!(config["retention_groups"], topic["retention_groups"]);
+}
