@@ -38,6 +38,8 @@ const MEASUREMENTS_UNTIL_REPORTED: usize = 3;
 /// The number of exchanges after which a tenant's usage counts as known although a broker has not
 /// reported it. That broker may be down for good.
 const INCOMPLETE_EXCHANGES_MAX: u32 = 10;
+/// End users cannot use one in this many of a tenant's connections, so that its backend can connect.
+const CONNECTIONS_PER_RESERVED: u64 = 5;
 
 /// One of a tenant's limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -338,6 +340,22 @@ impl Ledger {
             Quota::Connections,
             elsewhere.saturating_add(open_here),
         )
+    }
+
+    /// Like [`Self::check_connection`], for an end user who has `own` connections already. Those
+    /// count twice, so that one end user gets at most half of what the others have left.
+    ///
+    /// # Errors
+    /// Fails if the end user has its share, or if the rest is reserved for the tenant's members.
+    pub fn check_end_user_connection(
+        &self,
+        tenant: &str,
+        open_here: u64,
+        own: u64,
+    ) -> Result<(), Exceeded> {
+        let limit = self.limit(tenant, Quota::Connections).unwrap_or(0);
+        let reserved = limit.div_ceil(CONNECTIONS_PER_RESERVED);
+        self.check_connection(tenant, open_here + own + reserved)
     }
 
     fn check_below(&self, tenant: &str, quota: Quota, used: u64) -> Result<(), Exceeded> {

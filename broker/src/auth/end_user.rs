@@ -4,6 +4,7 @@
 
 use super::{Access, Denied, Principal, Via, jwt};
 use crate::clock::wall_ms;
+use crate::net::connection::Loan;
 use pubsub_client::ticket::{Claims, Kind, TICKET_LIFE_MAX};
 use pubsub_core::access::{Action, TOKEN_BYTES_MAX, What};
 use pubsub_core::filter::Filter;
@@ -11,7 +12,7 @@ use pubsub_core::ids::{ClusterId, TopicId, TopicName};
 use pubsub_core::wire::tokens::EndUserToken;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 const RESTRICTED: &str = "a token for end users can only read its own keys in its topic, with a stream \
     (GET /topics/TOPIC/stream, or a client's stream()) or a plain read of the records or poll URL. \
@@ -43,16 +44,22 @@ struct Contents {
     issuer: Option<Claims>,
 }
 
-/// The holder of a verified token.
+/// The holder of a verified token, for the duration of one request or stream.
 pub(crate) struct EndUser {
     access: Access,
     name: Arc<str>,
     scope: Scope,
     expires_ms: i64,
     issuer: Principal,
+    loan: OnceLock<Arc<Loan>>,
 }
 
 impl EndUser {
+    /// Keeps the request's connection counted until the request ends.
+    pub(crate) fn keep(&self, loan: Arc<Loan>) {
+        self.loan.get_or_init(|| loan);
+    }
+
     /// Returns a name that identifies the subject and its issuer.
     pub(crate) fn name(&self) -> &Arc<str> {
         &self.name
@@ -247,6 +254,7 @@ impl Access {
             scope,
             expires_ms,
             issuer,
+            loan: OnceLock::new(),
         })
     }
 

@@ -1,7 +1,7 @@
 //! Per-connection state for the memory budget, quotas and the connection limit.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 
@@ -18,6 +18,14 @@ struct State {
     is_over_limit: bool,
     is_prompt: AtomicBool,
     tokens: Mutex<Vec<Arc<()>>>,
+    loans: Mutex<Vec<Weak<Loan>>>,
+}
+
+/// The tokens that count a connection while end users have requests in flight on it. Those requests
+/// own the loan together, so an idle connection counts for nothing.
+pub(crate) struct Loan {
+    tenant: Arc<()>,
+    _end_user: Arc<()>,
 }
 
 impl Connection {
@@ -96,6 +104,25 @@ impl Connection {
             .unwrap_or_else(PoisonError::into_inner)
             .iter()
             .any(|held| Arc::ptr_eq(held, token))
+    }
+
+    /// Like [`Self::hold`], but only until the returned loan is dropped.
+    pub(crate) fn start_loan(&self, tenant: &Arc<()>, end_user: &Arc<()>) -> Arc<Loan> {
+        let loan = Arc::new(Loan {
+            tenant: Arc::clone(tenant),
+            _end_user: Arc::clone(end_user),
+        });
+        let mut loans = self.0.loans.lock().unwrap_or_else(PoisonError::into_inner);
+        loans.retain(|loan| loan.strong_count() > 0);
+        loans.push(Arc::downgrade(&loan));
+        loan
+    }
+
+    /// Returns the current loan of a tenant's token, if there is one.
+    pub(crate) fn loan_of(&self, tenant: &Arc<()>) -> Option<Arc<Loan>> {
+        let loans = self.0.loans.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = loans.iter().filter_map(Weak::upgrade);
+        current.find(|loan| Arc::ptr_eq(&loan.tenant, tenant))
     }
 
     /// Returns whether the client received the whole of its last response within `PROMPT_MS`

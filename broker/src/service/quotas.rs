@@ -7,7 +7,8 @@
 
 mod usage;
 
-use crate::auth::Principal;
+use crate::auth::{EndUser, Principal};
+use crate::net::connection::{Connection, Loan};
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
@@ -56,6 +57,8 @@ struct State {
     /// One reference-counted token per tenant. Each connection of the tenant holds a clone, so the
     /// reference count shows how many connections the tenant has.
     connections: BTreeMap<String, Arc<()>>,
+    /// The same for each end user.
+    end_users: BTreeMap<Arc<str>, Arc<()>>,
 }
 
 /// A view of the quota state at the time `now`, together with the cluster metadata that defines the
@@ -63,6 +66,7 @@ struct State {
 struct Accounts<'a> {
     ledger: &'a mut Ledger,
     connections: &'a mut BTreeMap<String, Arc<()>>,
+    end_users: &'a mut BTreeMap<Arc<str>, Arc<()>>,
     image: &'a Image,
     now: Mono,
 }
@@ -137,6 +141,32 @@ impl<'a> Accounts<'a> {
         tenant.map_or(Ok(()), |(name, _)| self.ledger.check_storage(name, topic))
     }
 
+    fn admit_end_user(
+        &mut self,
+        tenant: &str,
+        user: &EndUser,
+        connection: &Connection,
+    ) -> ServiceResult<Arc<Loan>> {
+        let of_tenant = self.connections.entry(tenant.to_owned()).or_default();
+        if let Some(loan) = connection.loan_of(of_tenant) {
+            return Ok(loan);
+        }
+
+        // Brokers do not report end users to each other, so assume as many connections on each.
+        let of_user = self.end_users.entry(Arc::clone(user.name())).or_default();
+        let brokers = u64::try_from(self.image.brokers.len()).expect("lengths fit 64 bits");
+        let own = holders(of_user) * brokers;
+        let open = holders(of_tenant);
+        if let Err(exceeded) = self.ledger.check_end_user_connection(tenant, open, own) {
+            self.ledger.count_throttled(&exceeded);
+            let detail = "this token's subject has reached its share of the tenant's quota \
+                connections; close some streams, or retry later";
+            let error = ServiceError::new(ProblemCode::RateLimited, detail);
+            return Err(error.retry_after_ms(EXCHANGE_MS));
+        }
+        Ok(connection.start_loan(of_tenant, of_user))
+    }
+
     fn refuse(&mut self, exceeded: &Exceeded) -> ServiceError {
         self.ledger.count_throttled(exceeded);
         let limited = |advice, ms| {
@@ -180,6 +210,7 @@ impl Service {
         let State {
             ledger,
             connections,
+            end_users,
         } = &mut *state;
         // Read the metadata and the clock while holding the lock, so that the ledger never sees an
         // older value after a newer one.
@@ -190,6 +221,7 @@ impl Service {
         Some(act(&mut Accounts {
             ledger,
             connections,
+            end_users,
             image: &image,
             now,
         }))
@@ -415,7 +447,8 @@ impl Service {
             .unwrap_or(usize::MAX))
     }
 
-    /// Counts the caller's connection against its tenant until the connection closes.
+    /// Counts the caller's connection against its tenant until the connection closes, or for an end
+    /// user until the request ends.
     ///
     /// # Errors
     /// 429 if the connection is not counted yet and the tenant has reached its connection limit.
@@ -428,6 +461,11 @@ impl Service {
             if token.is_some_and(|token| connection.holds(token)) {
                 return Ok(());
             }
+            if let Some(user) = cx.principal.end_user() {
+                user.keep(accounts.admit_end_user(name, user, connection)?);
+                return Ok(());
+            }
+
             let open = token.map_or(0, holders);
             accounts
                 .ledger

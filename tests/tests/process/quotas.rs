@@ -2,6 +2,7 @@
 //! very low, so a tenant that exceeds one stays throttled until the test raises the quota.
 
 mod dead_letters;
+mod end_users;
 mod groups;
 mod pools;
 mod rates;

@@ -57,6 +57,7 @@ impl Service {
             .unwrap_or_default();
         let groups = self.broker.inner.groups.census(elsewhere).await;
         self.with_accounts(|accounts| {
+            accounts.end_users.retain(|_, token| holders(token) > 0);
             let open = &mut *accounts.connections;
             open.retain(|_, token| holders(token) > 0);
             let held = |name: &str| {
