@@ -7,7 +7,9 @@ use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::topics::Topic;
 use pubsub_core::access::{Action, What};
 use pubsub_core::feature::Feature;
-use pubsub_core::group::selectors::{Matches, Operation, Outcome, SELECTORS_MAX};
+use pubsub_core::group::selectors::{
+    MANAGED_SELECTORS_MAX, Matches, Operation, Outcome, SELECTORS_MAX,
+};
 use pubsub_core::group::work::SettingsChange;
 use pubsub_core::group::{Reader, requests};
 use pubsub_core::selector::Selector;
@@ -60,8 +62,9 @@ pub(super) fn refusal(outcome: &Outcome) -> ServiceError {
         return ServiceError::new(ProblemCode::Internal, detail);
     }
     let detail = format!(
-        "the list of topics cannot be stored, because the group or consumer already has \
-         {SELECTORS_MAX}: reuse one of them, or use another group or consumer id"
+        "the list of topics cannot be stored, because the group or consumer has too many: reading \
+         stores up to {SELECTORS_MAX}, and settings up to {MANAGED_SELECTORS_MAX}; reuse one of them, \
+         read with from=earliest, or use another group or consumer id"
     );
     ServiceError::new(ProblemCode::Conflict, detail)
 }

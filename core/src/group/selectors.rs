@@ -9,8 +9,12 @@ use crate::selector::Selector;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many selectors a group or consumer can store. Each can list a thousand topics.
+/// The number of stored selectors at which a group or consumer can add no more by reading. Each can
+/// list a thousand topics.
 pub const SELECTORS_MAX: usize = 32;
+/// The same for a change of settings. It is higher, so that a group's readers cannot lock out its
+/// managers. Evicting a reader's selector instead would break W6.
+pub const MANAGED_SELECTORS_MAX: usize = 2 * SELECTORS_MAX;
 
 /// The topics that a selector matches, each with its number of partitions.
 pub type Matches = BTreeMap<TopicId, u32>;

@@ -3,7 +3,7 @@
 use crate::group::Reader;
 use crate::group::positions::Positions;
 use crate::group::records::{self, Record};
-use crate::group::selectors::{Matches, SELECTORS_MAX};
+use crate::group::selectors::{MANAGED_SELECTORS_MAX, Matches, SELECTORS_MAX};
 use crate::group::work::SettingsChange;
 use crate::ids::GroupId;
 use crate::selector::Selector;
@@ -82,7 +82,11 @@ impl Selectors {
                     defaults: SettingsChange::default(),
                     number: own.map_or(0, BTreeMap::len),
                 };
-                if new.number >= SELECTORS_MAX {
+                let limit = match change {
+                    Some(_) => MANAGED_SELECTORS_MAX,
+                    None => SELECTORS_MAX,
+                };
+                if new.number >= limit {
                     return None;
                 }
                 new

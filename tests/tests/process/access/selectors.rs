@@ -1,6 +1,7 @@
 //! Tests that a worker's pattern reaches only what its grants cover.
 
-use super::{CLUSTER, ask_at, create, granted, root_json};
+use super::{CLUSTER, administrator, ask_at, create, granted, root_json};
+use pubsub_core::group::selectors::{MANAGED_SELECTORS_MAX, SELECTORS_MAX};
 use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -41,4 +42,32 @@ async fn a_pattern_gives_a_worker_no_access_beyond_its_grants() {
         let answer = send("PATCH /groups/pickers", settings).await;
         assert_eq!(answer.status, status, "{answer}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_readers_of_a_group_cannot_use_up_its_selectors() {
+    let cluster = CLUSTER.get().await;
+    let rights = json!({"groups": ["crowded"], "allow": ["read"]});
+    let token = granted(&cluster, "crowded", rights).await;
+    let poll = async |number: usize| {
+        let reader = "group_id=crowded&consumer_id=a&from=latest&timeout_ms=0";
+        let operation = format!("GET /poll?topics=crowded{number}.*&{reader}");
+        ask_at(&cluster, 1, Some(&token), &operation, None).await
+    };
+    for number in 0..SELECTORS_MAX {
+        poll(number).await.expect(200);
+    }
+    poll(SELECTORS_MAX).await.expect_problem(409, "CONFLICT");
+
+    let root = administrator();
+    let configure = async |number: usize| {
+        let body = json!({"topic": format!("crowded{number}.*"), "defaults_only": true});
+        let operation = "PATCH /groups/crowded";
+        ask_at(&cluster, 1, Some(&root), operation, Some(&body)).await
+    };
+    for number in SELECTORS_MAX..MANAGED_SELECTORS_MAX {
+        configure(number).await.expect(200);
+    }
+    configure(MANAGED_SELECTORS_MAX).await.expect(409);
+    poll(SELECTORS_MAX).await.expect(200);
 }
