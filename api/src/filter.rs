@@ -45,9 +45,9 @@ impl Filter {
 
     /// Returns whether a record with this key and these headers, as stored JSON, matches.
     pub fn matches(&self, key: Option<&[u8]>, headers: &[u8]) -> bool {
+        let headers = || header_texts(parse_headers(headers));
         self.allows_key(key)
-            && (self.conditions.is_empty()
-                || conditions_hold(&self.conditions, key, &parse_headers(headers)))
+            && (self.conditions.is_empty() || conditions_hold(&self.conditions, key, &headers()))
     }
 
     /// Returns whether the filter is within [`TERMS_MAX`] and [`BYTES_MAX`].
@@ -78,7 +78,16 @@ pub fn parse_headers(json: &[u8]) -> Map<String, Value> {
     }
 }
 
+/// Replaces each header that is not a string with its JSON text.
+pub fn header_texts(mut headers: Map<String, Value>) -> Map<String, Value> {
+    for value in headers.values_mut().filter(|value| !value.is_string()) {
+        *value = Value::String(value.to_string());
+    }
+    headers
+}
+
 /// Returns whether a record meets all conditions. A header that is not a string is compared as JSON.
+/// Pass the result of [`header_texts`], or such a header is serialized again for each condition.
 pub fn conditions_hold(
     conditions: &[Condition],
     key: Option<&[u8]>,

@@ -12,7 +12,7 @@
 mod index;
 
 use crate::Mono;
-use crate::filter::{Filter, conditions_hold, parse_headers};
+use crate::filter::{Filter, conditions_hold, header_texts, parse_headers};
 use crate::ids::Offset;
 use crate::record::Record;
 use index::{Index, key_bit, key_mask};
@@ -66,7 +66,7 @@ impl Entry {
         let key = self.key.as_deref();
         let headers = || {
             self.parsed_headers
-                .get_or_init(|| parse_headers(&self.headers))
+                .get_or_init(|| header_texts(parse_headers(&self.headers)))
         };
         filter.allows_key(key)
             && (filter.conditions.is_empty() || conditions_hold(&filter.conditions, key, headers()))

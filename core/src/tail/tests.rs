@@ -245,3 +245,13 @@ fn every_subscriber_receives_its_records_once_and_in_order() {
         assert_eq!(world.tail.bytes(), 0, "seed {seed}");
     }
 }
+
+#[test]
+fn a_header_is_serialized_once_for_all_subscribers() {
+    let entry = entry(0, 0, None, r#"{"list": [1, 2]}"#);
+    let mut filter = Filter::default();
+    filter.conditions = vec![parse_condition("header:list=[1,2]").unwrap()];
+
+    assert!(entry.matches(&filter));
+    assert_eq!(entry.parsed_headers.get().unwrap()["list"], "[1,2]");
+}

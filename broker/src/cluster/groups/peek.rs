@@ -8,7 +8,7 @@ use crate::peer::patience::while_responsible;
 use crate::store::Store;
 use bytes::Bytes;
 use pubsub_core::control::image::Image;
-use pubsub_core::filter::conditions_hold;
+use pubsub_core::filter::{conditions_hold, header_texts};
 use pubsub_core::group::work::dead_letters::{
     GROUP_HEADER, has_valid_mark, is_for_another_group, original_offset,
 };
@@ -183,15 +183,16 @@ fn scan(batches: &[Batch], offsets: Range<Offset>, peek: &Peek, topic: &TopicNam
             let partition = peek.place.partition;
             let valid_mark = has_valid_mark(&headers, producer, partition, record.offset);
             let (sources, group) = (&peek.dead_letters_of, &peek.group);
+            let original = original_offset(&headers, valid_mark, peek.place, group);
             if peek.dead_letters.is_own()
                 && is_for_another_group(&headers, valid_mark, topic, sources, group)
             {
                 extend(&mut found.skipped_dead_letters, record.offset);
-            } else if conditions_hold(&peek.filter, record.key, &headers) {
+            } else if conditions_hold(&peek.filter, record.key, &header_texts(headers)) {
                 found
                     .records
                     .push((record.offset, record.key.map(hash_of_key)));
-                if let Some(original) = original_offset(&headers, valid_mark, peek.place, group) {
+                if let Some(original) = original {
                     found.copies.push((record.offset, original));
                 }
             } else {
