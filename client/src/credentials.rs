@@ -6,7 +6,7 @@ use pubsub_api::access::Subject;
 use reqwest::header::HeaderValue;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 /// The path at which a Kubernetes pod mounts a service account token that is issued specifically
@@ -20,6 +20,10 @@ const POD_TOKEN_FILE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/toke
 /// before the tokens expire.
 const KEPT: Duration = Duration::from_secs(10);
 const TICKET_LIFE: Duration = Duration::from_secs(600);
+
+/// The domain of this Kubernetes cluster's Services, such as `svc.cluster.local`.
+static SERVICE_DOMAIN: LazyLock<Option<String>> =
+    LazyLock::new(|| service_domain(&std::fs::read_to_string("/etc/resolv.conf").ok()?));
 
 /// The credentials with which a client authenticates. They are never printed.
 #[derive(Clone, Default)]
@@ -128,15 +132,34 @@ fn is_inside(url: &str) -> bool {
     let host = reqwest::Url::parse(url)
         .ok()
         .and_then(|url| Some(url.domain()?.to_owned()));
-    host.is_some_and(
-        |host| match host.split('.').collect::<Vec<_>>().as_slice() {
-            // Accept a host name without dots. Also accept `SERVICE.pubsub`, because `pubsub` is
-            // the default namespace and is not a top-level domain. Any other `SERVICE.NAMESPACE`
-            // could be a public domain, so all other names must contain the label `svc`.
-            [_] | [_, "pubsub"] => true,
-            labels => labels.contains(&"svc"),
-        },
-    )
+    host.is_some_and(|host| is_service_name(&host, SERVICE_DOMAIN.as_deref()))
+}
+
+fn is_service_name(host: &str, service_domain: Option<&str>) -> bool {
+    // `pubsub` is the default namespace and is not a top-level domain. Any other
+    // `SERVICE.NAMESPACE` could be a public domain.
+    if !host.strip_suffix(".pubsub").unwrap_or(host).contains('.') {
+        return true;
+    }
+
+    let host = host.strip_suffix('.').unwrap_or(host);
+    let domains = ["svc", "svc.cluster.local"].into_iter();
+    domains
+        .chain(service_domain)
+        .filter_map(|domain| host.strip_suffix(domain))
+        .any(|name| name.ends_with('.'))
+}
+
+/// Returns `svc.DOMAIN` if the DNS search list starts as the kubelet writes it:
+/// `NAMESPACE.svc.DOMAIN svc.DOMAIN DOMAIN`. Other entries come from the node, and prove nothing.
+fn service_domain(resolv_conf: &str) -> Option<String> {
+    let mut lines = resolv_conf.lines().rev();
+    let search = lines.find_map(|line| line.strip_prefix("search"))?;
+    let mut entries = search.split_whitespace().map(|it| it.trim_end_matches('.'));
+    let (namespace, services, cluster) = (entries.next()?, entries.next()?, entries.next()?);
+
+    (namespace.split_once('.')?.1 == services && services.strip_prefix("svc.")? == cluster)
+        .then(|| services.to_ascii_lowercase())
 }
 
 /// The cached `Authorization` header. Clones share it.
@@ -206,6 +229,9 @@ mod tests {
             ("http://pubsub.pubsub:8080", true),
             ("http://pubsub.shop:8080", false),
             ("http://example.com", false),
+            ("http://svc.example.test", false),
+            ("http://pubsub.shop.svc.example.test", false),
+            ("http://pubsub.shop.svc.cluster.local.example.test", false),
             ("http://10.0.0.1:8080", false),
             ("http://[::1]:8080", false),
         ] {
@@ -253,5 +279,27 @@ mod tests {
                 .unwrap()
                 .contains("/no/such/file")
         );
+    }
+
+    #[test]
+    fn only_the_clusters_own_search_entry_is_trusted() {
+        let pod = "shop.svc.k8s.test svc.k8s.test k8s.test svc.node.test";
+        for (search, host, inside) in [
+            (pod, "pubsub.shop.svc.k8s.test", true),
+            (pod, "pubsub.shop.svc.k8s.test.", true),
+            (pod, "pubsub.notsvc.k8s.test", false),
+            (pod, "pubsub.k8s.test", false),
+            (pod, "pubsub.svc.node.test", false),
+            ("svc.node.test node.test", "pubsub.svc.node.test", false),
+            (
+                "a.test svc.node.test node.test",
+                "pubsub.svc.node.test",
+                false,
+            ),
+        ] {
+            let domain = service_domain(&format!("search {search}\noptions ndots:5\n"));
+            let found = is_service_name(host, domain.as_deref());
+            assert_eq!(found, inside, "{host} with {search}");
+        }
     }
 }

@@ -5,18 +5,26 @@
  * Kubernetes API, so that only hosts of the cluster are shown it: see `inCluster`.
  */
 export const FILES = { own: '/var/run/secrets/pubsub.dev/token', pod: '/var/run/secrets/kubernetes.io/serviceaccount/token' };
+/** The file with the DNS search list, which shows the cluster's domain. */
+const RESOLV_CONF = '/etc/resolv.conf';
 /** How long a file's text is used: Kubernetes renews it long before the token ends. */
 const KEPT_MS = 10_000;
 /** Browsers have neither. */
 const node = /** @type {any} */ (globalThis).process;
 
 /**
- * Whether a host name resolves only inside Kubernetes: `pubsub`, `pubsub.ns.svc`, `pubsub.ns.svc.cluster.local`. `pubsub.ns` may be a
+ * Whether a host name resolves only inside Kubernetes: `pubsub`, `pubsub.ns.svc`, `pubsub.ns.svc.CLUSTER_DOMAIN`. `pubsub.ns` may be a
  * public domain. `pubsub.pubsub`, the default installation, cannot be: there is no such top-level domain.
  * @param {string} host
+ * @param {string} [resolvConf] The text of `RESOLV_CONF`.
  */
-export function inCluster(host) {
-  return /^([a-z][a-z0-9-]*(\.pubsub)?|[a-z0-9.-]+\.svc(\.cluster\.local)?\.?)$/.test(host);
+export function inCluster(host, resolvConf = '') {
+  if (/^([a-z][a-z0-9-]*(\.pubsub)?|[a-z0-9.-]+\.svc(\.cluster\.local)?\.?)$/.test(host)) return true;
+
+  // The kubelet starts the search list with `NAMESPACE.svc.DOMAIN svc.DOMAIN DOMAIN`. Other entries come from the node, and prove nothing.
+  const search = resolvConf.match(/^search.*/gm)?.pop() ?? '';
+  const domain = /^search\s+[^\s.]+\.svc\.(\S+)\s+svc\.\1\s+\1(\s|$)/.exec(search.toLowerCase())?.[1];
+  return domain !== undefined && host.replace(/\.$/, '').endsWith(`.svc.${domain.replace(/\.$/, '')}`);
 }
 
 /** The header that lets requests in. */
@@ -44,7 +52,7 @@ export class Bearer {
    */
   headers(broker, isAsked = false) {
     let token = this.#given || this.#ofFile(node?.env?.PUBSUB_TOKEN_FILE || FILES.own);
-    if (!token && this.#podFile && inCluster(new URL(broker).hostname)) {
+    if (!token && this.#podFile && this.#isInside(new URL(broker).hostname)) {
       this.#isAsked ||= isAsked;
       if (this.#isAsked) token = this.#ofFile(this.#podFile);
     }
@@ -58,9 +66,14 @@ export class Bearer {
       return 'the service account token of this pod was not sent, because Node before 20.16 cannot read it: set PUBSUB_TOKEN';
     }
     const { hostname } = new URL(broker);
-    if (inCluster(hostname) || !node?.getBuiltinModule?.('node:fs').existsSync(this.#podFile)) return undefined;
+    if (this.#isInside(hostname) || !node?.getBuiltinModule?.('node:fs').existsSync(this.#podFile)) return undefined;
     const advice = 'use an address of the form SERVICE.NAMESPACE.svc, or set PUBSUB_TOKEN_FILE';
     return `the service account token of this pod was not sent, because ${hostname} may be outside the Kubernetes cluster: ${advice}`;
+  }
+
+  /** @param {string} host */
+  #isInside(host) {
+    return inCluster(host, this.#ofFile(RESOLV_CONF));
   }
 
   /** @param {string} path @returns {string} */

@@ -120,6 +120,21 @@ test('names of services are told from others', () => {
   }
 });
 
+test("only the cluster's own search entry is trusted", () => {
+  const pod = 'shop.svc.k8s.test svc.k8s.test k8s.test svc.node.test';
+  for (const [search, host, inside] of [
+    [pod, 'pubsub.shop.svc.k8s.test', true],
+    [pod, 'pubsub.shop.svc.k8s.test.', true],
+    [pod, 'pubsub.notsvc.k8s.test', false],
+    [pod, 'pubsub.k8s.test', false],
+    [pod, 'pubsub.svc.node.test', false],
+    ['svc.node.test node.test', 'pubsub.svc.node.test', false],
+    ['a.test svc.node.test node.test', 'pubsub.svc.node.test', false],
+  ]) {
+    assert.equal(inCluster(host, `search ${search}\noptions ndots:5\n`), inside, `${host} with ${search}`);
+  }
+});
+
 test('where one address is encrypted learned ones are too', () => {
   const book = new BrokerBook(['https://a:1', 'http://b:1']);
   assert.deepEqual(book.copy().learn(['http://a:1', 'c:80', 'HTTP://d:1/']), ['https://a:1', 'https://c:80', 'https://d:1']);

@@ -152,6 +152,24 @@ def test_names_of_services_are_told_from_others(host: str, inside: bool) -> None
     assert in_cluster(host) is inside
 
 
+def test_only_the_clusters_own_search_entry_is_trusted(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    pod = "shop.svc.k8s.test svc.k8s.test k8s.test svc.node.test"
+    cases = [
+        (pod, "pubsub.shop.svc.k8s.test", True),
+        (pod, "pubsub.shop.svc.k8s.test.", True),
+        (pod, "pubsub.notsvc.k8s.test", False),
+        (pod, "pubsub.k8s.test", False),
+        (pod, "pubsub.svc.node.test", False),
+        ("svc.node.test node.test", "pubsub.svc.node.test", False),
+        ("a.test svc.node.test node.test", "pubsub.svc.node.test", False),
+    ]
+    for number, (search, host, inside) in enumerate(cases):
+        file = tmp_path / f"resolv-{number}.conf"
+        file.write_text(f"search {search}\noptions ndots:5\n")
+        monkeypatch.setattr("pubsub_client.credentials._RESOLV_CONF", str(file))
+        assert in_cluster(host) is inside, f"{host} with {search}"
+
+
 def test_where_one_address_is_encrypted_learned_ones_are_too() -> None:
     book = BrokerBook(["https://a:1", "http://b:1"])
     assert book.copy().learn(["http://a:1", "c:80", "HTTP://d:1/"]) == ["https://a:1", "https://c:80", "https://d:1"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import time
+from functools import lru_cache
 from typing import Dict, Optional, Tuple
 from urllib.parse import urlsplit
 
@@ -12,16 +13,34 @@ from urllib.parse import urlsplit
 TOKEN_FILE = "/var/run/secrets/pubsub.dev/token"
 #: Where it finds the one that every pod has. It opens the Kubernetes API, so that only hosts of the cluster are shown it: see `in_cluster`.
 POD_TOKEN_FILE = "/var/run/secrets/kubernetes.io/serviceaccount/token"
+#: The file with the DNS search list, which shows the cluster's domain.
+_RESOLV_CONF = "/etc/resolv.conf"
 #: How many seconds a file's text is used: Kubernetes renews it long before the token ends.
 _KEPT = 10.0
 
 
 def in_cluster(host: str) -> bool:
-    """Return whether a host name resolves only inside Kubernetes: `pubsub`, `pubsub.ns.svc`, `pubsub.ns.svc.cluster.local`.
+    """Return whether a host name resolves only inside Kubernetes: `pubsub`, `pubsub.ns.svc`, `pubsub.ns.svc.CLUSTER_DOMAIN`.
 
     `pubsub.ns` may be a public domain. `pubsub.pubsub`, the default installation, cannot be: there is no such top-level domain.
     """
-    return re.fullmatch(r"[a-z][a-z0-9-]*(\.pubsub)?|[a-z0-9.-]+\.svc(\.cluster\.local)?\.?", host) is not None
+    domain = re.escape(_cluster_domain(_RESOLV_CONF))
+    return re.fullmatch(rf"[a-z][a-z0-9-]*(\.pubsub)?|[a-z0-9.-]+\.svc(\.cluster\.local|\.{domain})?\.?", host) is not None
+
+
+@lru_cache(maxsize=1)
+def _cluster_domain(resolv_conf: str) -> str:
+    """Return DOMAIN if the DNS search list starts as the kubelet writes it, `NAMESPACE.svc.DOMAIN svc.DOMAIN DOMAIN`, or else the default.
+
+    Other entries come from the node, and prove nothing.
+    """
+    try:
+        with open(resolv_conf, encoding="ascii", errors="replace") as file:
+            searches = [line for line in file if line.startswith("search")]
+    except OSError:
+        searches = []
+    found = re.match(r"search\s+[^\s.]+\.svc\.(\S+)\s+svc\.\1\s+\1(\s|$)", searches[-1]) if searches else None
+    return found[1].rstrip(".").lower() if found else "cluster.local"
 
 
 class Bearer:
