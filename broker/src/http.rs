@@ -47,7 +47,7 @@ use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Instant;
 use tokio::sync::watch;
@@ -57,8 +57,11 @@ use tower_http::cors::{AllowOrigin, Any, CorsLayer};
 use uuid::Uuid;
 
 /// The properties of all routes, for the middleware.
-static ROUTES: LazyLock<RouteIndex> =
-    LazyLock::new(|| RouteIndex::new(openapi::all_routes().iter().chain(&ui::routes())));
+static ROUTES: OnceLock<RouteIndex> = OnceLock::new();
+
+fn route_index() -> &'static RouteIndex {
+    ROUTES.get_or_init(|| RouteIndex::new(openapi::all_routes().iter().chain(&ui::routes())))
+}
 
 /// The client API service. Publishes, the most frequent requests, take a fast path that bypasses
 /// the router and its middleware.
@@ -131,14 +134,20 @@ fn published_to(request: &Request) -> Option<String> {
 
 /// Returns the client API of a broker.
 pub(crate) fn api(service: Service, origins: Origins, max_streams: usize) -> Api {
-    // Build the index of route properties now, so that the first request does not wait for it.
-    LazyLock::force(&ROUTES);
+    // Declaring the routes builds their whole OpenAPI description, so it is done only once.
+    let (routes, ui_routes) = (openapi::all_routes(), ui::routes());
+    ROUTES.get_or_init(|| RouteIndex::new(routes.iter().chain(&ui_routes)));
+    let probes: Vec<_> = routes
+        .iter()
+        .filter(|route| route.properties.is_on_probe_port)
+        .cloned()
+        .collect();
 
     let cluster = service.cluster_id();
     let access = service.access().clone();
     let app = App::new(service.clone(), max_streams);
-    let routes = Router::from(router(openapi::all_routes()));
-    let routes = Router::from(router(ui::routes()))
+    let routes = Router::from(router(routes));
+    let routes = Router::from(router(ui_routes))
         .merge(routes.clone())
         .nest("/v1", routes)
         .with_state(app.clone());
@@ -163,9 +172,6 @@ pub(crate) fn api(service: Service, origins: Origins, max_streams: usize) -> Api
     // Requests on the probe port run as the system principal, because that port is meant for
     // metrics scrapers that have no token.
     let scraper = Extension(Context::new(Principal::System, "probe", None));
-    let probes = routes::all()
-        .into_iter()
-        .filter(|route| route.properties.is_on_probe_port);
     let probes = Router::from(router(probes))
         .with_state(app)
         .layer(scraper)
@@ -349,7 +355,7 @@ impl Stamp {
         let path = route.map(|route| route.strip_prefix("/v1").unwrap_or(route));
         let matched = path.map(|path| Matched {
             path,
-            properties: ROUTES.get(path),
+            properties: route_index().get(path),
         });
         let cluster = *self.cluster.borrow();
         let allowed = cluster_id::check(request.headers(), cluster)

@@ -133,12 +133,12 @@ pub(super) fn check(
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::http::ROUTES;
+    use crate::http::route_index;
     use http::HeaderValue;
 
     #[test]
     fn a_route_that_nobody_thought_of_is_for_administrators() {
-        let requires = |method, path| ROUTES.get(path).requires(&method);
+        let requires = |method, path| route_index().get(path).requires(&method);
         assert_eq!(
             requires(Method::GET, "/admin/something-new"),
             Requires::Administrator
@@ -152,13 +152,13 @@ mod tests {
 
     #[test]
     fn the_fast_path_for_publishes_is_screened_as_the_route_is() {
-        let publish = ROUTES.get(crate::http::PUBLISH);
+        let publish = route_index().get(crate::http::PUBLISH);
         assert_eq!(publish.requires(&Method::POST), Requires::Publish);
     }
 
     #[test]
     fn changes_and_logins_are_logged_and_records_are_not() {
-        let is_audited = |method, path| ROUTES.get(path).is_audited(&method);
+        let is_audited = |method, path| route_index().get(path).is_audited(&method);
         assert!(is_audited(Method::DELETE, "/admin/topics/{name}"));
         assert!(is_audited(Method::POST, "/session"));
         assert!(!is_audited(Method::GET, "/admin/topics"));

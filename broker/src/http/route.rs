@@ -23,11 +23,13 @@ macro_rules! route {
 pub(super) use route;
 
 /// A path with its handlers and properties.
+#[derive(Clone)]
 pub(super) struct Route {
     handlers: Handlers,
     pub(super) properties: Properties,
 }
 
+#[derive(Clone)]
 enum Handlers {
     /// Handlers that the OpenAPI document describes.
     Described(Vec<UtoipaMethodRouter<App>>),
