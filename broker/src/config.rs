@@ -2,7 +2,7 @@
 //! settings.
 
 #[cfg(feature = "weakened")]
-mod weakened;
+pub(crate) mod weakened;
 
 use crate::auth::{AccessConfig, AccessMode, oidc::Issuers};
 use crate::peer::endpoints::Endpoint;

@@ -193,6 +193,8 @@ impl Shared {
         let mut machine = Control::new(0, hard.clone(), machine);
         machine.run_on(config.node.clone());
         machine.set_balance_mode(config.balance);
+        #[cfg(feature = "weakened")]
+        machine.set_vote_wait(config::weakened::vote_wait_ms());
         if config.discovery_url.is_some() {
             machine.await_discovery(config.bootstrap_delay_ms);
         }

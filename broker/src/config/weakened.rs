@@ -1,5 +1,5 @@
-//! Disables the protocol rule that `PUBSUB_TEST_WEAKEN` names, so that tests of whole brokers can
-//! prove that their checks detect the resulting violations.
+//! Settings that only a build for tests has. `PUBSUB_TEST_WEAKEN` disables a protocol rule, so that
+//! tests of whole brokers can prove that their checks detect the resulting violations.
 
 use anyhow::Context;
 use pubsub_core::rules::{Rules, Weakening};
@@ -86,4 +86,9 @@ pub(super) fn from_environment() -> anyhow::Result<Rules> {
         .find(|rule| name == format!("{rule:?}").as_str())
         .with_context(|| format!("{VARIABLE} is {name:?}: use one of {SUPPORTED:?}"))?;
     Ok(Rules::all_but(&[*rule]))
+}
+
+/// Returns how long a new volume waits for its vote, if a test has set that.
+pub(crate) fn vote_wait_ms() -> Option<u64> {
+    std::env::var("PUBSUB_TEST_VOTE_WAIT_MS").ok()?.parse().ok()
 }

@@ -439,7 +439,7 @@ impl Control {
         };
 
         let founders = self.genesis.as_deref().unwrap_or_default();
-        let ready = stable_for(timing.replace);
+        let ready = stable_for(self.vote_wait_ms.unwrap_or(timing.replace));
         let is_ready = |id: BrokerId| ready.contains(&id);
         let intended = voters::intended(draft.image(), founders, &self.listed_voters, is_ready);
         let op = voters::restore(draft.image(), self.me, &ready, &intended);

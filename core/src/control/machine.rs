@@ -54,6 +54,8 @@ pub struct Control {
     /// time when it occurred. The broker extends its timeouts to allow for such delays.
     pub(super) slowest: (Mono, Mono),
     pub(super) balance_mode: BalanceMode,
+    /// A test's replacement for `Timing::replace`.
+    pub(super) vote_wait_ms: Option<Mono>,
     /// The lowest cluster feature level that provides the features that this broker needs. The
     /// broker reports it to the controller, which raises the cluster's level once all brokers
     /// support that level.
@@ -116,6 +118,7 @@ impl Control {
             health: Assessment::default(),
             slowest: (0, now),
             balance_mode: BalanceMode::Off,
+            vote_wait_ms: None,
             needs_level: 0,
             stop: None,
             seen_epoch: hard.epoch,
@@ -141,6 +144,12 @@ impl Control {
     /// several voters run on the same machine.
     pub fn run_on(&mut self, node: Option<String>) {
         self.gossip.own.node = node;
+    }
+
+    /// Changes how long a new volume waits for its vote, so that tests need not wait as long.
+    #[cfg(feature = "weakened")]
+    pub fn set_vote_wait(&mut self, ms: Option<Mono>) {
+        self.vote_wait_ms = ms;
     }
 
     /// Sets the mode that determines whether this broker, as controller, starts rebalances

@@ -377,6 +377,7 @@ fn environment(setup: &Setup) -> Vec<(String, String)> {
         ("PUBSUB_AUTH", when(setup.is_authenticated, "on")),
         ("PUBSUB_BALANCE", when(setup.is_balanced, "on")),
         ("PUBSUB_SCRUB_PERIOD", when(setup.scrubs_often, "5s")),
+        ("PUBSUB_TEST_VOTE_WAIT_MS", when(setup.votes_early, "3000")),
         (
             "PUBSUB_STORAGE_KEY",
             when(setup.is_encrypted, &storage_key(0)),

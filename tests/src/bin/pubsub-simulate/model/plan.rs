@@ -28,6 +28,8 @@ pub(crate) struct Setup {
     pub(crate) is_authenticated: bool,
     pub(crate) is_balanced: bool,
     pub(crate) scrubs_often: bool,
+    /// Whether a new volume gets its vote after 3 s instead of 30 s.
+    pub(crate) votes_early: bool,
     pub(crate) splits_packets: bool,
     pub(crate) has_concurrent_clients: bool,
     /// Whether a second cluster mirrors the topics, and is promoted at the end.
@@ -47,6 +49,7 @@ impl Default for Setup {
             is_authenticated: false,
             is_balanced: false,
             scrubs_often: false,
+            votes_early: false,
             splits_packets: false,
             has_concurrent_clients: false,
             has_standby: false,

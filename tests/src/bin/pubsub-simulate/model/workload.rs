@@ -597,6 +597,7 @@ pub(crate) fn plan(seed: u64) -> Plan {
         segment_bytes: c.one_of(&[4_096, 16_384, 16_384, 32_768, 1 << 20, 64 << 20]),
         is_encrypted: c.rng.random_ratio(1, 4),
         is_balanced: c.rng.random(),
+        votes_early: !seed.is_multiple_of(8),
         splits_packets: c.rng.random_ratio(1, 4),
         has_concurrent_clients: c.rng.random_ratio(1, 8),
         ..c.setup
@@ -704,7 +705,7 @@ fn cost(action: &Action, burdens: usize) -> usize {
     match action {
         Action::Publish { samples, .. } if samples.iter().any(is_large) => 4,
         Action::Endure { .. } => 3,
-        // The new volume waits half a minute for its vote.
+        // The new volume may wait half a minute for its vote.
         Action::ReplaceVolume if burdens > 0 => 4,
         Action::ReplaceVolume => 1,
         _ => 0,
