@@ -74,6 +74,8 @@ impl Control {
 
     /// Returns whether this broker is healthy enough to be the controller.
     pub(super) fn is_fit(&self) -> bool {
-        self.healthy && !self.health.impaired.contains(&self.me)
+        self.healthy
+            && !self.health.impaired.contains(&self.me)
+            && !self.health.has_most_links_down(self.me)
     }
 }

@@ -40,6 +40,15 @@ impl Assessment {
         self.handicap(id) != (false, 0, false)
     }
 
+    /// Returns whether more links of a broker are down than of any other, so that it is the likely
+    /// cause.
+    pub fn has_most_links_down(&self, id: BrokerId) -> bool {
+        let mut others = self.links_down.iter().filter(|(other, _)| **other != id);
+        self.links_down
+            .get(&id)
+            .is_some_and(|own| others.all(|(_, count)| count < own))
+    }
+
     /// Returns the brokers whose link with broker `id` is down.
     pub fn cut_from(&self, id: BrokerId) -> impl Iterator<Item = BrokerId> {
         self.faults

@@ -14,6 +14,11 @@ use tokio::time::Instant;
 
 /// The maximum number of notices queued for one peer, and sent in one request.
 const NOTICES_MAX: usize = 16;
+/// Some requests are padded to more than a jumbo frame, and once one fails, all are until one
+/// succeeds. A link that drops full packets cannot carry records, and so counts as down.
+const PADDED_BYTES: usize = 9 << 10;
+/// The number of requests between two padded ones.
+const UNPADDED_REQUESTS: u32 = 3;
 
 /// The queues of outgoing notices (one-way messages), with one queue for each other broker.
 pub(super) struct Outboxes {
@@ -66,33 +71,39 @@ impl Outboxes {
 impl Sender {
     async fn run(self, to: BrokerId, mut queue: mpsc::Receiver<Notice>) {
         let mut notices = Vec::new();
+        let mut unpadded = 0;
         while queue.recv_many(&mut notices, NOTICES_MAX).await > 0 {
             let cluster_id = *self.cluster.borrow();
             let notices = std::mem::take(&mut notices);
             let Some(endpoint) = self.endpoints.get(to) else {
                 continue;
             };
-            let body = Bytes::from(
-                Envelope {
-                    cluster_id,
-                    from: self.me,
-                    to,
-                    notices,
-                }
-                .to_json(),
-            );
+            let envelope = Envelope {
+                cluster_id,
+                from: self.me,
+                to,
+                notices,
+            };
+            let mut body = envelope.to_json();
+            let is_padded = unpadded == UNPADDED_REQUESTS;
+            if is_padded {
+                body.resize(body.len().max(PADDED_BYTES), b' ');
+            }
 
             let started = Instant::now();
-            match self
-                .peers
-                .post(&endpoint.peer_base, "/internal/notices", body, self.timeout)
-                .await
-            {
-                Ok(_) => self.shortest_round_trip.send_modify(|shortest| {
-                    *shortest = Some(started.elapsed().min(shortest.unwrap_or(Duration::MAX)));
-                }),
-                Err(error) => tracing::debug!(peer = %to, %error, "notices were not delivered"),
+            let body = Bytes::from(body);
+            let sent =
+                self.peers
+                    .post(&endpoint.peer_base, "/internal/notices", body, self.timeout);
+            if let Err(error) = sent.await {
+                tracing::debug!(peer = %to, %error, "notices were not delivered");
+                continue;
             }
+
+            unpadded = if is_padded { 0 } else { unpadded + 1 };
+            self.shortest_round_trip.send_modify(|shortest| {
+                *shortest = Some(started.elapsed().min(shortest.unwrap_or(Duration::MAX)));
+            });
         }
     }
 }
