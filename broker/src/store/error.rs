@@ -242,6 +242,15 @@ impl OpenError {
                 detail: source.to_string(),
             };
         }
+
+        // SQLite does not report why it cannot extend the index of a write-ahead log.
+        let source = match source.sqlite_error().map(|error| error.extended_code) {
+            Some(rusqlite::ffi::SQLITE_IOERR_SHMSIZE) => rusqlite::Error::SqliteFailure(
+                rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_FULL),
+                Some("its -shm file cannot grow, probably for lack of space".to_owned()),
+            ),
+            _ => source,
+        };
         Self::Sqlite {
             path: path.to_owned(),
             source,
@@ -269,6 +278,7 @@ impl OpenError {
                 partition,
                 detail,
             },
+            StoreError::DiskFull => Self::sqlite(path, io_error(&rustix::io::Errno::NOSPC.into())),
             other => Self::Meta {
                 path: path.to_owned(),
                 detail: other.to_string(),

@@ -76,6 +76,7 @@ impl MetaStore {
             .map_err(|error| OpenError::of_store(&meta.paths.meta, error))?;
         if !meta.short {
             lay_ballast(&meta.paths);
+            meta.short = !has_ballast(&meta.paths);
         }
         Ok(meta)
     }

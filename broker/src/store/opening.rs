@@ -31,7 +31,7 @@ pub(super) fn open_tuned(config: StoreConfig, tuning: Tuning) -> Result<Opened, 
     let lock = Arc::new(volume::take(&paths)?);
     match open_locked(&config, tuning, Arc::clone(&lock)) {
         // If the disk is full, delete the ballast file, which exists only to reserve disk space,
-        // and retry. A migration needs a little disk space, and the broker cannot free space by
+        // and retry. Starting needs a little disk space, and the broker cannot free space by
         // deleting records until it has started.
         Err(OpenError::Sqlite { source, .. })
             if error::is_full(&source) && volume::drop_ballast(&paths) =>
