@@ -54,7 +54,7 @@ use std::io::IsTerminal;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicU16;
 use std::sync::{Arc, Mutex};
-use store::{CorruptVolume, MetaStore, Store};
+use store::{CorruptVolume, MetaStore, OpenError, Store};
 use tasks::rejoin::Rejoin;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -379,18 +379,13 @@ async fn bind_and_open(
     config: &Config,
     shared: &Shared,
 ) -> anyhow::Result<(Listeners, store::Opened)> {
+    let open = || store::open(config.store_config());
     let listeners = Listeners::bind(config)?;
-    let error = match store::open(config.store_config()) {
+    let error = match store::confirmed(open) {
         Ok(opened) => return Ok((listeners, opened)),
         Err(error) => error,
     };
-    let volume = error
-        .is_corruption()
-        .then(|| CorruptVolume::open(&config.data_dir))
-        .flatten();
-    let Some(volume) = volume.filter(|volume| volume.hard.broker_id == config.broker_id) else {
-        return Err(error).context("open the volume");
-    };
+    let (volume, error) = corrupt_volume(config, error)?;
 
     tracing::error!(%error, "the volume is corrupt; checking whether other brokers hold all its records");
     let rejoin = Rejoin {
@@ -406,15 +401,42 @@ async fn bind_and_open(
     // Close the listeners while the volume is being replaced, so that clients get a refused
     // connection and try another broker.
     drop(listeners);
-    if let Err(reason) = rejoin.replace(volume).await {
+    if let Err(reason) = rejoin.await_coverage(&volume.hard).await {
         return Err(error).context(format!(
             "the volume is corrupt, and was kept because {reason:#}"
         ));
     }
-    Ok((
-        Listeners::bind(config)?,
-        store::open(config.store_config()).context("open the volume")?,
-    ))
+
+    // The disk may have recovered meanwhile.
+    drop(volume);
+    let listeners = Listeners::bind(config)?;
+    let (volume, _) = match open() {
+        Ok(opened) => {
+            tracing::warn!("the volume is readable again, and was kept: check the disk");
+            return Ok((listeners, opened));
+        }
+        Err(error) => corrupt_volume(config, error)?,
+    };
+    let directory = volume.quarantine().context("move the corrupt files away")?;
+    tracing::error!(
+        directory = %directory.display(),
+        "the corrupt files were moved away, and this broker copies its replicas again: check the disk, and delete that \
+         directory once the cluster is healthy"
+    );
+    Ok((listeners, open().context("open the volume")?))
+}
+
+/// Locks the volume if `error` shows that it is corrupt, and it is this broker's. Otherwise fails
+/// with `error`.
+fn corrupt_volume(config: &Config, error: OpenError) -> anyhow::Result<(CorruptVolume, OpenError)> {
+    let volume = error
+        .is_corruption()
+        .then(|| CorruptVolume::open(&config.data_dir))
+        .flatten();
+    match volume.filter(|volume| volume.hard.broker_id == config.broker_id) {
+        Some(volume) => Ok((volume, error)),
+        None => Err(error).context("open the volume"),
+    }
 }
 
 /// Opens the volume, binds both listeners and starts all tasks.

@@ -62,8 +62,9 @@ mod tuning;
 mod volume;
 mod writer;
 
-pub(crate) use compaction::{Change, Clean, Settling};
+pub(crate) use compaction::{Change, Clean, LogVersion, Settling};
 pub use downgrade::{Release, downgrade};
+pub(crate) use error::confirmed;
 pub use error::{OpenError, StoreError};
 pub use events::{EventLog, EventPage, StoredEvent};
 pub use inspect::{Cell, Inspector, Verified};

@@ -287,6 +287,17 @@ impl OpenError {
     }
 }
 
+/// Calls `open`, and once more if it finds corruption. SQLite also reports a failed or short read
+/// as corruption, and nothing may be set aside for one of those.
+pub(crate) fn confirmed<T>(open: impl Fn() -> Result<T, OpenError>) -> Result<T, OpenError> {
+    match open() {
+        Err(error) if error.is_corruption() => open().inspect(|_| {
+            tracing::warn!(%error, "a file was readable only at the second attempt: check the disk");
+        }),
+        opened => opened,
+    }
+}
+
 /// Returns whether an error is transient, in which case nothing was written. Such an error clears
 /// when disk space or a file descriptor becomes available, or when another program releases its
 /// lock.

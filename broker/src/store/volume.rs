@@ -97,7 +97,14 @@ impl Paths {
                 })
                 .collect()
         });
-        numbers.map_err(io("list", &self.segments))
+        let mut numbers: BTreeSet<i64> = numbers.map_err(io("list", &self.segments))?;
+
+        // `sqlite3` leaves an empty file for a mistyped name. That says nothing about the catalog.
+        numbers.retain(|id| match std::fs::metadata(self.segment(*id)) {
+            Ok(file) => file.len() > 0,
+            Err(error) => error.kind() != std::io::ErrorKind::NotFound,
+        });
+        Ok(numbers)
     }
 }
 

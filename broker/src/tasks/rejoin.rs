@@ -3,10 +3,10 @@
 
 use crate::peer::endpoints::Endpoints;
 use crate::peer::rpc::PeerClient;
-use crate::store::CorruptVolume;
 use anyhow::Context;
 use bytes::Bytes;
 use futures::future::join_all;
+use pubsub_core::control::Hard;
 use pubsub_core::ids::BrokerId;
 use pubsub_core::repair::{Coverage, CoverageRequest, StillNeeded, may_replace_volume};
 use pubsub_core::rules::Rules;
@@ -40,19 +40,18 @@ pub(crate) struct Rejoin {
 }
 
 impl Rejoin {
-    /// Moves the corrupt volume's files into a quarantine directory, as soon as the other brokers
-    /// confirm that they hold all of its records.
+    /// Waits until the other brokers confirm that they hold all records of the volume with the
+    /// election state `hard`.
     ///
     /// # Errors
-    /// Fails with the reason why the files were left in place.
-    pub(crate) async fn replace(self, volume: CorruptVolume) -> anyhow::Result<()> {
-        let from = volume.hard.broker_id;
-        let cluster = volume
-            .hard
+    /// Fails with the reason why the volume must be kept.
+    pub(crate) async fn await_coverage(self, hard: &Hard) -> anyhow::Result<()> {
+        let from = hard.broker_id;
+        let cluster = hard
             .cluster_id
             .context("this broker has not joined a cluster")?;
         let mut known = self.configured.clone();
-        if let Some(image) = &volume.hard.accepted {
+        if let Some(image) = &hard.accepted {
             anyhow::ensure!(
                 image.voters.keys().any(|id| *id != from),
                 "this broker is the only voter"
@@ -70,7 +69,7 @@ impl Rejoin {
                 .map(|&to| self.coverage(CoverageRequest { from, to, cluster }));
             let responses = join_all(requests).await.into_iter().flatten().collect();
             match may_replace_volume(&responses, self.rules) {
-                Ok(()) => break,
+                Ok(()) => return Ok(()),
                 Err(reason) if Instant::now() >= deadline => return Err(reason.into()),
                 Err(StillNeeded::OnlyReplica { .. }) => {
                     deadline = deadline.min(Instant::now() + COVERAGE_TIMEOUT)
@@ -79,14 +78,6 @@ impl Rejoin {
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
-
-        let directory = volume.quarantine()?;
-        tracing::error!(
-            directory = %directory.display(),
-            "the corrupt files were moved away, and this broker copies its replicas again: check the disk, and delete that \
-             directory once the cluster is healthy"
-        );
-        Ok(())
     }
 
     async fn discover(&self) -> Vec<BrokerId> {

@@ -14,6 +14,7 @@ use pubsub_tests::cluster::topic::{Stored, Topic};
 use pubsub_tests::cluster::{Cluster, SMALL_SEGMENTS, Settings};
 use pubsub_tests::http::Http;
 use pubsub_tests::kafka::client::Client;
+use pubsub_tests::simulation::{self, DiskCommand};
 use serde_json::json;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -57,6 +58,40 @@ async fn orders(cluster: &Arc<Cluster>) -> (Topic, Vec<Stored>) {
     }
     let records = topic.equal_log(&cluster.ids()).await;
     (topic, records)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_files_among_the_segments_are_no_corruption() {
+    let cluster = start(1, &[]).await;
+    cluster.kill9(1);
+    for name in ["00000002.sqlite", "00000099.sqlite", "7.sqlite"] {
+        std::fs::File::create_new(cluster.place(1).data.join("segments").join(name)).unwrap();
+    }
+
+    cluster.start_broker(1);
+    cluster.wait_ready().await;
+    let (_, records) = orders(&cluster).await;
+    assert_eq!(records.len(), 300);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broker_starts_on_a_disk_without_free_bytes() {
+    if !simulation::is_active() {
+        return eprintln!("skipped outside the simulation");
+    }
+    let cluster = start(1, &[]).await;
+    let (topic, records) = orders(&cluster).await;
+    cluster.sigterm(1).await.unwrap();
+    // SQLite would free the space of these files before it needs any.
+    for entry in cluster.place(1).data.read_dir().unwrap().flatten() {
+        if entry.file_name().to_string_lossy().ends_with("-shm") {
+            std::fs::remove_file(entry.path()).unwrap();
+        }
+    }
+
+    simulation::disk(cluster.place(1).machine(), DiskCommand::FreeBytes(Some(0)));
+    cluster.start_broker(1);
+    assert_eq!(topic.equal_log(&[1]).await, records);
 }
 
 /// Restarts a broker that has exited, as Kubernetes or systemd would.

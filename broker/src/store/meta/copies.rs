@@ -2,7 +2,7 @@
 
 use super::file::{MetaFile, State};
 use crate::store::volume::{Paths, SQLITE_FILES, io, remove, sync_directory};
-use crate::store::{OpenError, checkpoint, events};
+use crate::store::{OpenError, checkpoint, confirmed, events};
 use pubsub_core::control::Hard;
 use pubsub_core::ids::StorageId;
 use std::path::Path;
@@ -17,7 +17,7 @@ impl Copies {
     /// Fails if either copy cannot be opened. The exception is a corrupt copy, which is tolerated
     /// if the other copy has an intact state that can replace it.
     pub(in crate::store) fn open(paths: &Paths) -> Result<Self, OpenError> {
-        let open = |path| match MetaFile::open(path) {
+        let open = |path: &Path| match confirmed(|| MetaFile::open(path)) {
             Err(error) if !error.is_corruption() => Err(error),
             found => Ok(found),
         };
