@@ -6,7 +6,7 @@ use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, table};
 use clap::Args;
-use compare::{Difference, Finding, Replica, Superseded};
+use compare::{Difference, Finding, Replica, Tables};
 use futures::future::join_all;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use pubsub_client::Client;
@@ -166,10 +166,10 @@ impl PartitionCheck<'_> {
         notes: &mut Vec<String>,
     ) -> Result<(), Finding> {
         let mut behind_since: Option<Instant> = None;
-        let mut superseded = self.compacted.then(Superseded::default);
+        let mut tables = self.compacted.then(Tables::default);
         loop {
             let read_on = self.fill(replicas).await?;
-            let step = compare::step(replicas, superseded.as_mut()).map_err(Finding::Difference)?;
+            let step = compare::step(replicas, tables.as_mut()).map_err(Finding::Difference)?;
             *compared += step;
             self.bar.inc(step);
             // A step can make progress without comparing any records. That happens if all the
@@ -179,14 +179,17 @@ impl PartitionCheck<'_> {
                 behind_since = None;
                 continue;
             }
-            let end = replicas.iter().map(Replica::end).max().unwrap_or(0);
+            let Some(longest) = replicas.iter().max_by_key(|replica| replica.end()) else {
+                return Ok(());
+            };
+            let end = longest.end();
             let short: Vec<&Replica> = replicas
                 .iter()
                 .filter(|replica| replica.end() < end)
                 .collect();
             if short.is_empty() {
-                let left = superseded.and_then(Superseded::left);
-                return left.map_or(Ok(()), |found| Err(Finding::Difference(found)));
+                let difference = tables.and_then(|tables| tables.difference(replicas));
+                return difference.map_or(Ok(()), |found| Err(Finding::Difference(found)));
             }
             if behind_since.get_or_insert_with(Instant::now).elapsed() < CATCH_UP {
                 tokio::time::sleep(CATCH_UP_PAUSE).await;
@@ -194,11 +197,7 @@ impl PartitionCheck<'_> {
             }
             let in_sync = |replica: &&Replica| self.partition.isr.contains(&replica.broker);
             if let Some(replica) = short.iter().copied().find(in_sync) {
-                return Err(Finding::Difference(Difference::behind(
-                    replica.broker,
-                    replica.end(),
-                    end,
-                )));
+                return Err(Finding::Difference(Difference::behind(replica, longest)));
             }
             notes.extend(short.iter().map(|replica| {
                 format!(

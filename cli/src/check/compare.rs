@@ -3,7 +3,8 @@
 use pubsub_core::ids::{BrokerId, Offset};
 use pubsub_core::wire::client::{Polled, ReadRecord};
 use serde::Serialize;
-use std::collections::{BTreeMap, VecDeque};
+use sha2::{Digest, Sha256};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fmt;
 
 /// Maximum number of characters of a value that are shown.
@@ -103,32 +104,18 @@ pub(super) struct Difference {
 }
 
 impl Difference {
-    /// Returns the difference for an in-sync replica that lacks records.
-    pub(super) fn behind(broker: BrokerId, holds_below: Offset, end: Offset) -> Self {
+    /// Returns the difference for an in-sync replica whose readable records end before another's.
+    pub(super) fn behind(short: &Replica, long: &Replica) -> Self {
         Self {
-            offset: holds_below,
+            offset: short.end(),
             field: "offset",
-            left: broker,
+            left: short.broker,
             left_holds: format!(
-                "only offsets below {holds_below}, although it is listed as in sync"
+                "only offsets below {}, although it is listed as in sync",
+                short.end()
             ),
-            right: broker,
-            right_holds: format!("other replicas hold all offsets below {end}"),
-        }
-    }
-}
-
-impl Difference {
-    fn missing(broker: BrokerId, offset: Offset) -> Self {
-        Self {
-            offset,
-            field: "offset",
-            left: broker,
-            left_holds: format!("no record at offset {offset}"),
-            right: broker,
-            right_holds: "another replica has that record, and compaction cannot have removed it, \
-                because no newer record has its key"
-                .to_owned(),
+            right: long.broker,
+            right_holds: format!("offsets below {}", long.end()),
         }
     }
 }
@@ -136,13 +123,11 @@ impl Difference {
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Difference(found) if found.left == found.right => {
-                write!(
-                    f,
-                    "broker {} holds {}; {}",
-                    found.left, found.left_holds, found.right_holds
-                )
-            }
+            Self::Difference(found) if found.field == "offset" => write!(
+                f,
+                "two replicas disagree about the record at offset {}: broker {} has {}, but broker {} has {}",
+                found.offset, found.left, found.left_holds, found.right, found.right_holds
+            ),
             Self::Difference(found) => write!(
                 f,
                 "two replicas disagree about the record at offset {}: its {} field differs: \
@@ -168,134 +153,107 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Tracks the records that some replica of a compacted topic lacks. Each replica compacts
-/// independently, so a missing record is legitimate if a newer record with the same key follows.
+/// What a reader of each replica of a compacted topic would know so far. Replicas compact
+/// independently, so they must agree only on the newest record of each key that is not deleted.
 #[derive(Debug, Default)]
-pub(super) struct Superseded {
-    /// Maps a broker and a record key to the offset of a record that this broker lacks but another
-    /// replica has. The entry is removed when a newer record or tombstone with that key is found.
-    /// Any entry that remains at the end is a real difference.
-    owed: BTreeMap<(BrokerId, String), Offset>,
+pub(super) struct Tables {
+    /// For each broker, the offset of each key's value. Keys may be long, so they are hashed.
+    values: BTreeMap<BrokerId, HashMap<[u8; 16], Offset>>,
 }
 
-impl Superseded {
-    /// Skips the record at `offset`, which only some replicas have. Unless the record is a
-    /// tombstone, notes that each replica without it must have a newer record with the same key.
-    /// Fails if the record has no key, because compaction cannot explain its absence.
-    fn pass_over(&mut self, replicas: &mut [Replica], offset: Offset) -> Result<(), Difference> {
-        let has = |replica: &&Replica| replica.first() == Some(offset);
-        let holder = replicas.iter().find(has).expect("one has the lowest");
-        let record = holder.records.front().expect("it has a first record");
-        let keyed = record.key.is_some();
-        let deletes = record.value.get() == "null";
-        let key = key(record);
-        for replica in replicas.iter_mut() {
-            let place = (replica.broker, key.clone());
-            if replica.first() == Some(offset) {
-                replica.records.pop_front();
-                self.owed.remove(&place);
-            } else if !keyed {
-                return Err(Difference::missing(replica.broker, offset));
-            } else if deletes {
-                self.owed.remove(&place);
-            } else {
-                self.owed.insert(place, offset);
-            }
-        }
-        Ok(())
-    }
-
-    fn settle(&mut self, replicas: &[Replica]) {
-        if self.owed.is_empty() {
+impl Tables {
+    fn apply(&mut self, broker: BrokerId, record: &ReadRecord) {
+        if record.key.is_none() {
             return;
         }
-        for replica in replicas {
-            if let Some(record) = replica.records.front() {
-                self.owed.remove(&(replica.broker, key(record)));
-            }
-        }
+        let digest = Sha256::digest(key(record));
+        let hash = digest[..16].try_into().expect("a digest has 32 bytes");
+        let table = self.values.entry(broker).or_default();
+        match record.value.get() {
+            "null" => table.remove(&hash),
+            _ => table.insert(hash, record.offset),
+        };
     }
 
-    /// Returns the first missing record that compaction cannot explain, because no newer record has
-    /// the same key.
-    pub(super) fn left(self) -> Option<Difference> {
-        let first = self.owed.into_iter().min_by_key(|(_, offset)| *offset);
-        first.map(|((broker, _), offset)| Difference::missing(broker, offset))
+    /// Returns the first record that is its key's value in one of `replicas`, but not in another.
+    /// Either of them may be wrong: the one may lack a tombstone or marker, or the other the record.
+    pub(super) fn difference(&self, replicas: &[Replica]) -> Option<Difference> {
+        let brokers = || replicas.iter().map(|replica| replica.broker);
+        let value = |broker, hash: &[u8; 16]| self.values.get(&broker)?.get(hash).copied();
+
+        let differing = brokers().flat_map(|left| {
+            let table = self.values.get(&left).into_iter().flatten();
+            table.filter_map(move |(hash, &offset)| {
+                let right = brokers().find(|right| value(*right, hash) != Some(offset))?;
+                Some((offset, left, right, value(right, hash)))
+            })
+        });
+        let (offset, left, right, other) = differing.min()?;
+        Some(Difference {
+            offset,
+            field: "offset",
+            left,
+            left_holds: "it as the value of its key".to_owned(),
+            right,
+            right_holds: other.map_or("no value for that key".to_owned(), |other| {
+                format!("that key's value at offset {other}")
+            }),
+        })
     }
 }
 
-/// Compares the replicas' queued records offset by offset, until one replica has no queued records
-/// left. Returns the number of offsets at which the records were identical.
+/// Compares the replicas' queued records offset by offset, as far as all replicas have been read.
+/// Returns the number of offsets at which all have the same record. `tables` is for a compacted
+/// topic.
 ///
 /// Replicas may start at different offsets, because each deletes old records independently. Records
 /// below the highest log start are therefore skipped at the beginning.
 pub(super) fn step(
     replicas: &mut [Replica],
-    mut superseded: Option<&mut Superseded>,
+    mut tables: Option<&mut Tables>,
 ) -> Result<u64, Difference> {
     let mut alike = 0;
-    loop {
-        let Some(firsts) = replicas
+    while let Some(offset) = replicas.iter().filter_map(Replica::first).min()
+        && replicas.iter().all(|replica| replica.next > offset)
+    {
+        let (holders, lacking): (Vec<&Replica>, Vec<&Replica>) = replicas
             .iter()
-            .map(Replica::first)
-            .collect::<Option<Vec<Offset>>>()
-        else {
-            return Ok(alike);
+            .partition(|replica| replica.first() == Some(offset));
+        let holder = holders[0];
+        if let Some(difference) = holders[1..].iter().find_map(|other| differ(holder, other)) {
+            return Err(difference);
+        }
+
+        let may_be_removed = match tables {
+            Some(_) => holder.records[0].key.is_some(),
+            None => !holder.compared,
         };
-        let Some(highest) = firsts.iter().copied().max() else {
-            return Ok(alike);
-        };
-        let beginning = replicas.iter().all(|replica| !replica.compared);
-        if firsts.iter().any(|first| *first != highest) {
-            if let Some(superseded) = &mut superseded {
-                superseded.pass_over(replicas, firsts.into_iter().min().unwrap_or(highest))?;
-                continue;
-            }
-            if !beginning {
-                return Err(missing(replicas, &firsts));
-            }
-            for replica in replicas.iter_mut() {
-                while replica.first().is_some_and(|first| first < highest) {
-                    replica.records.pop_front();
-                }
-            }
-            continue;
+        if let Some(other) = lacking.first().filter(|_| !may_be_removed) {
+            return Err(missing(offset, holder.broker, other.broker));
         }
-        let (left, others) = replicas
-            .split_first()
-            .expect("there are records, so there are replicas");
-        for right in others {
-            if let Some(difference) = differ(left, right) {
-                return Err(difference);
-            }
-        }
-        if let Some(superseded) = &mut superseded {
-            superseded.settle(replicas);
-        }
+
+        let is_everywhere = lacking.is_empty();
+        alike += u64::from(is_everywhere);
         for replica in replicas.iter_mut() {
-            replica.records.pop_front();
-            replica.compared = true;
+            replica.compared |= is_everywhere;
+            let record = replica
+                .records
+                .pop_front_if(|record| record.offset == offset);
+            if let (Some(tables), Some(record)) = (&mut tables, record) {
+                tables.apply(replica.broker, &record);
+            }
         }
-        alike += 1;
     }
+    Ok(alike)
 }
 
-fn missing(replicas: &[Replica], firsts: &[Offset]) -> Difference {
-    let lowest = firsts.iter().copied().min().expect("there are replicas");
-    let holder = replicas
-        .iter()
-        .find(|replica| replica.first() == Some(lowest))
-        .expect("one has the lowest");
-    let lacking = replicas
-        .iter()
-        .find(|replica| replica.first() != Some(lowest))
-        .expect("not all have it");
+fn missing(offset: Offset, holder: BrokerId, lacking: BrokerId) -> Difference {
     Difference {
-        offset: lowest,
+        offset,
         field: "offset",
-        left: holder.broker,
+        left: holder,
         left_holds: "a record".to_owned(),
-        right: lacking.broker,
+        right: lacking,
         right_holds: "no record".to_owned(),
     }
 }
@@ -414,31 +372,46 @@ mod tests {
         assert_eq!(step(&mut trimmed, None), Ok(1));
     }
 
+    /// Compares two compacted logs. A text is a key's letter and a value, or only the letter for a
+    /// tombstone. A difference is returned as its offset, and the broker that has a value there.
+    fn compare_compacted(logs: [&[(Offset, &str)]; 2]) -> Result<u64, (Offset, u32)> {
+        let mut replicas = [replica(1, logs[0]), replica(2, logs[1])];
+        for (replica, log) in replicas.iter_mut().zip(logs) {
+            replica.next = 9;
+            for (record, (_, text)) in replica.records.iter_mut().zip(log) {
+                record.key = Some(text[..1].to_owned());
+                if text.len() == 1 {
+                    record.value = serde_json::from_str("null").unwrap();
+                }
+            }
+        }
+
+        let mut tables = Tables::default();
+        step(&mut replicas, Some(&mut tables))
+            .and_then(|alike| tables.difference(&replicas).map_or(Ok(alike), Err))
+            .map_err(|found| (found.offset, found.left.0))
+    }
+
     #[test]
     fn in_a_compacted_topic_only_the_newest_record_of_each_key_must_be_everywhere() {
-        let keyed = |broker, records: &[(Offset, &str)]| {
-            let mut replica = replica(broker, records);
-            let keys = records.iter().map(|(_, text)| text[..1].to_owned());
-            replica
-                .records
-                .iter_mut()
-                .zip(keys)
-                .for_each(|(record, key)| record.key = Some(key));
-            replica
-        };
         let whole = [(0, "a1"), (1, "b1"), (2, "a2"), (3, "c1")];
-        let compare = |compacted: &[(Offset, &str)]| {
-            let mut replicas = [keyed(1, &whole), keyed(2, compacted)];
-            let mut superseded = Superseded::default();
-            let alike = step(&mut replicas, Some(&mut superseded)).map_err(|found| found.offset)?;
-            superseded
-                .left()
-                .map_or(Ok(alike), |found| Err(found.offset))
-        };
+        let compare = |other: &[(Offset, &str)]| compare_compacted([&whole, other]);
         assert_eq!(compare(&[(1, "b1"), (2, "a2"), (3, "c1")]), Ok(3));
-        assert_eq!(compare(&[(2, "a2"), (3, "c1")]), Err(1), "b is gone");
-        assert_eq!(compare(&[(1, "b1"), (3, "c1")]), Err(2));
-        assert_eq!(compare(&[(1, "b1"), (2, "a9"), (3, "c1")]), Err(2));
+        assert_eq!(compare(&[(2, "a2"), (3, "c1")]), Err((1, 1)), "b is gone");
+        assert_eq!(compare(&[(1, "b1"), (3, "c1")]), Err((2, 1)));
+        assert_eq!(compare(&[(1, "b1"), (2, "a9"), (3, "c1")]), Err((2, 1)));
+        assert_eq!(compare(&[(1, "b1"), (2, "a2")]), Err((3, 1)));
+    }
+
+    #[test]
+    fn a_value_without_its_tombstone_is_a_difference() {
+        let whole = [(0, "a1"), (1, "a"), (2, "b1")];
+        let revived = [(0, "a1"), (2, "b1")];
+        for removed in 0..=2 {
+            let correct = &whole[removed..];
+            assert_eq!(compare_compacted([correct, &revived]), Err((0, 2)));
+            assert!(compare_compacted([correct, &whole]).is_ok());
+        }
     }
 
     #[test]
