@@ -2,6 +2,7 @@
 //! them.
 
 pub mod broker;
+pub(crate) mod compaction;
 pub(crate) mod contact;
 pub(crate) mod control;
 pub(crate) mod delayed;

@@ -349,9 +349,6 @@ fn spawn_background(
     running.spawn("retention", |cancel| {
         tasks::retention::run(service.clone(), cancel)
     });
-    running.spawn("compaction", |cancel| {
-        tasks::compaction::run(broker.clone(), cancel)
-    });
     running.spawn("repair", |cancel| {
         tasks::repair::run(broker.clone(), cancel)
     });
@@ -531,11 +528,13 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
     let kafka = kafka.fetching_from_zone(config.kafka_fetch_from_zone);
     let mut tasks =
         shutdown::Tasks::new(shared.fatal.clone(), stopping.clone(), opened.store.clone());
+    let (compaction, compaction_requests) = cluster::compaction::channel();
     let served = peer_api::Peers {
         service: service.clone(),
         secret: shared.secret.clone(),
         discovery: discovery.clone(),
         leave: shared.leave(&control, &stopping),
+        compaction,
         runtime: tokio::runtime::Handle::current(),
         ending: tasks.ending(),
     };
@@ -555,6 +554,9 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
     tasks.spawn("groups", |cancel| groups_task.run(cancel));
     tasks.spawn("scrub", |cancel| {
         tasks::scrub::run(broker.clone(), config.scrub_period, cancel)
+    });
+    tasks.spawn("compaction", |cancel| {
+        tasks::compaction::run(broker.clone(), compaction_requests, cancel)
     });
     spawn_background(&mut tasks, &service, jobs, config.group_expiry_ms.is_some());
     shared.keep_contact(

@@ -1,6 +1,7 @@
 //! The counters and gauges of one broker. Each broker has its own registry, because several brokers
 //! may run in the same process.
 
+mod compaction;
 mod health;
 mod mirrors;
 mod pools;
@@ -95,6 +96,7 @@ pub(crate) struct Metrics {
     pub(crate) delayed_cancelled: Counter,
     publish_seconds: Latency,
     alarms: Family<InvariantLabel, Counter>,
+    pub(crate) compaction: compaction::CompactionMetrics,
     pub(crate) health: health::HealthMetrics,
     pub(crate) mirrors: mirrors::MirrorMetrics,
     pub(crate) pools: pools::PoolMetrics,
@@ -168,6 +170,7 @@ impl Metrics {
         };
         metrics.register();
         metrics.register_state();
+        metrics.compaction.register(&mut metrics.registry);
         metrics.health.register(&mut metrics.registry);
         metrics.mirrors.register(&mut metrics.registry);
         metrics.pools.register(&mut metrics.registry);

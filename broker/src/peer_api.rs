@@ -5,6 +5,7 @@
 pub(crate) mod links;
 
 use crate::auth::Via;
+use crate::cluster::compaction::Responder;
 use crate::cluster::control::ToControl;
 use crate::cluster::discovery::DiscoveryHandle;
 use crate::cluster::leave::Leave;
@@ -53,6 +54,7 @@ pub(crate) struct Peers {
     pub(crate) secret: Option<Arc<PeerSecret>>,
     pub(crate) discovery: DiscoveryHandle,
     pub(crate) leave: Leave,
+    pub(crate) compaction: Responder,
     /// The runtime that serves links. The listener's own thread must stay free for heartbeats.
     pub(crate) runtime: Handle,
     /// The shutdown signals for links.
@@ -75,6 +77,7 @@ pub(crate) fn router(peers: Peers) -> Router {
         .route("/internal/leave", post(leave))
         .route("/internal/leaving", post(leaving))
         .route("/internal/coverage", post(coverage))
+        .route("/internal/compaction", post(compaction))
         .route("/internal/discovery/update", post(discovered))
         .layer(from_fn_with_state(
             (
@@ -379,6 +382,26 @@ async fn coverage(State(peers): State<Peers>, body: Bytes) -> Result<Response, R
             StatusCode::SERVICE_UNAVAILABLE,
             "UNAVAILABLE",
             "no controller has fenced that broker yet",
+        )),
+    }
+}
+
+/// Reports how far this broker has compacted some logs, and has it compact as far as the sender needs.
+async fn compaction(
+    State(peers): State<Peers>,
+    Query(sender): Query<Sender>,
+    body: Bytes,
+) -> Result<Response, Refusal> {
+    check_recipient(&peers, BrokerId(sender.to), sender.cluster)?;
+
+    let store = &peers.service.cluster_layer().inner.store;
+    let wanted = serde_json::from_slice(&body)?;
+    match peers.compaction.respond(store, wanted).await {
+        Ok(reached) => Ok(axum::Json(reached).into_response()),
+        Err(error) => Err(refuse(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "UNAVAILABLE",
+            &error.to_string(),
         )),
     }
 }

@@ -384,26 +384,52 @@ impl Store {
             .await
     }
 
+    /// Returns the offset below which each of these logs is compacted or deleted.
+    ///
+    /// # Errors
+    /// Fails like [`Store::clean`].
+    pub(crate) async fn compacted_ends(
+        &self,
+        partitions: Vec<TopicPartition>,
+    ) -> Result<Vec<(TopicPartition, Offset)>, StoreError> {
+        let shared = Arc::clone(&self.shared);
+        self.read_tracked(move |sql| {
+            let mut ends = Vec::new();
+            for partition in partitions {
+                if let Some(part) = shared.part(partition) {
+                    let clean = compaction::saved(sql, part.id)?.unwrap_or_default();
+                    ends.push((partition, clean.end.max(part.log_start)));
+                }
+            }
+            Ok(ends)
+        })
+        .await
+    }
+
+    pub(crate) fn version(&self, partition: TopicPartition) -> LogVersion {
+        self.shared.version(partition)
+    }
+
     /// Replaces batches below the high watermark with their compacted versions. Returns false if
-    /// any of the old batches has been deleted or changed since the caller read it.
+    /// the log has another version, or any of the old batches has been deleted or changed.
     ///
     /// # Errors
     /// Returns [`StoreError::Closed`] if the store has been closed.
     pub(crate) async fn compact(
         &self,
-        partition: TopicPartition,
+        log: LogVersion,
         high_watermark: Offset,
         changes: Vec<Change>,
         clean: Option<Clean>,
     ) -> Result<bool, StoreError> {
-        let row = |batch| Row::new(partition, &batch, &self.shared.sealer);
+        let row = |batch| Row::new(log.partition, &batch, &self.shared.sealer);
         let changes = changes
             .into_iter()
             .map(|Change { old, new }| (Header::of(&old), new.map(row)))
             .collect();
         let (done, applied) = oneshot::channel();
         self.request(Request::Replace(Replace {
-            partition,
+            log,
             high_watermark,
             changes,
             clean,
@@ -421,7 +447,7 @@ impl Store {
     /// Returns [`StoreError::Closed`] if the store has been closed.
     pub(crate) async fn forget_transactions(
         &self,
-        partition: TopicPartition,
+        log: LogVersion,
         view: &ReplicaView,
         end: Offset,
     ) -> Result<bool, StoreError> {
@@ -431,7 +457,7 @@ impl Store {
         };
         let (done, applied) = oneshot::channel();
         self.request(Request::Replace(Replace {
-            partition,
+            log,
             high_watermark: view.high_watermark,
             changes: Vec::new(),
             clean: None,

@@ -8,8 +8,9 @@
 //! would be. A replica that has already copied the transaction's records needs that time to copy
 //! the marker too.
 
-use crate::ids::Offset;
+pub mod agreement;
 
+use crate::ids::Offset;
 use crate::record::{Batch, BatchError, Keyed, Thinned};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;

@@ -37,6 +37,9 @@ pub enum Invariant {
     /// A restarted replica becomes leader only after its log is known to hold all committed
     /// records.
     R7,
+    /// A log that holds a deleted or transactional record also gets its tombstone or marker,
+    /// whichever replicas it is copied from.
+    C1,
     /// A partition stores each sequence number of a producer at most once.
     P1,
     /// At most one member owns a partition, and commits of fenced members are rejected.
@@ -93,8 +96,8 @@ pub enum Invariant {
     /// Every replica is on a registered broker.
     B2,
     /// Data is removed only if its topic was deleted, if its replica was moved to another broker,
-    /// or if it is below the log start offset. The log start offset is never above the high
-    /// watermark.
+    /// if its log starts over (C1), or if it is below the log start offset. The log start offset is
+    /// never above the high watermark.
     T1,
     /// After faults stop, leadership and ISRs recover.
     V1,

@@ -209,6 +209,11 @@ pub enum Weakening {
     /// without this broker. Discarding the volume costs the broker its vote in controller elections
     /// (`corrupt_volume_has_a_needed_vote`).
     ReplaceNeededVoter,
+    /// A follower continues any log with its leader's compacted batches, although they may lack the
+    /// tombstones and markers for that log's records.
+    AnyLogContinued,
+    /// A replica removes tombstones and markers before the others have compacted past them.
+    TombstonesRemovedAlone,
 }
 
 /// The rules in effect, which are all rules unless a test has disabled some. Without the feature

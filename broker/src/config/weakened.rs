@@ -74,6 +74,8 @@ const SUPPORTED: &[Weakening] = &[
     Weakening::ExcludedBySilence,
     Weakening::ReplaceOnlyReplica,
     Weakening::ReplaceNeededVoter,
+    Weakening::AnyLogContinued,
+    Weakening::TombstonesRemovedAlone,
 ];
 
 pub(super) fn from_environment() -> anyhow::Result<Rules> {

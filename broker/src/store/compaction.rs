@@ -2,10 +2,19 @@
 
 use super::digest::rows_of;
 use super::numbers::{integer, unsigned};
-use pubsub_core::ids::Offset;
+use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::record::Batch;
 use rusqlite::{Connection, params};
 use std::collections::BTreeSet;
+
+/// Identifies a log until it starts over or a repair copies it. Both can bring back records that
+/// compaction has passed, so a compaction that began before must not continue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LogVersion {
+    pub(crate) partition: TopicPartition,
+    pub(super) part: Option<i64>,
+    pub(super) copied_pieces: u64,
+}
 
 /// The compaction progress of one log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,6 +64,13 @@ pub(super) fn clean(
     connection: &Connection,
     part: i64,
 ) -> rusqlite::Result<(Clean, BTreeSet<Offset>)> {
+    let clean = saved(connection, part)?.unwrap_or_default();
+    let remembered = rows_of(connection, "producer_batch", part, |row| unsigned(row, 2))?;
+    Ok((clean, remembered.into_iter().collect()))
+}
+
+/// Reads a log's compaction progress, unless it has never been compacted or copied by a repair.
+pub(super) fn saved(connection: &Connection, part: i64) -> rusqlite::Result<Option<Clean>> {
     let mut clean = rows_of(connection, "compaction", part, |row| {
         let settling = match row.get(4)? {
             Some(since_ms) => Some(Settling {
@@ -69,9 +85,5 @@ pub(super) fn clean(
             settling,
         })
     })?;
-    let remembered = rows_of(connection, "producer_batch", part, |row| unsigned(row, 2))?;
-    Ok((
-        clean.pop().unwrap_or_default(),
-        remembered.into_iter().collect(),
-    ))
+    Ok(clean.pop())
 }

@@ -12,7 +12,7 @@
 use super::catalog::{self, Extent};
 use super::rewriter::{Request, Restore};
 use super::row::Row;
-use super::{Form, Store, StoreError, transactions};
+use super::{Form, Store, StoreError, compaction, transactions};
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::record::Batch;
 use pubsub_core::record::transaction::Part;
@@ -35,6 +35,9 @@ pub(crate) struct CorruptBatch {
     pub(crate) high_watermark: Offset,
     /// Whether the partition's topic is compacted.
     pub(crate) is_compacted: bool,
+    /// Whether the other replica is in the ISR. Otherwise it may have records whose tombstones or
+    /// markers it never received, so its log is not copied.
+    pub(crate) is_source_in_sync: bool,
 }
 
 /// The form in which a repair requests another replica's batches.
@@ -131,9 +134,11 @@ impl Store {
         let Some(mut piece) = self.collect(partition, offset, 0, &stored).await? else {
             return Ok(None);
         };
-        let is_compacted = corrupt.is_compacted
-            || piece.compacted_end.is_some()
-            || self.clean(partition).await?.0.end > 0;
+        let part = piece.extent.part;
+        let clean = self
+            .read_tracked(move |sql| compaction::saved(sql, part))
+            .await?;
+        let is_compacted = corrupt.is_compacted || piece.compacted_end.is_some() || clean.is_some();
 
         // Stored transactional batches are safe only if they are exactly what this replica had.
         let is_original = !is_compacted && piece.is_as_described();
@@ -153,8 +158,11 @@ impl Store {
         // key. For example, one replica may still have the key's old value, while the other has
         // already removed the key's tombstone. Compare the total size of the replacement batches
         // with that of the local ones. If the sizes differ in a compacted log, copy the whole log
-        // from the other replica.
-        let is_done = match is_compacted && !piece.is_as_described() {
+        // from the other replica. An earlier copy, which has reset the progress, may have stopped
+        // halfway. The rest of the log then no longer fits even the original batches.
+        let may_be_half_copied = clean.is_some_and(|clean| clean.end == 0);
+        let is_done = match may_be_half_copied || (is_compacted && !piece.is_as_described()) {
+            true if !corrupt.is_source_in_sync => false,
             true => {
                 self.copy_log(corrupt, piece.offsets, &decided, &last_stable)
                     .await?

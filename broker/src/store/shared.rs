@@ -1,6 +1,7 @@
 //! State shared by the writer, the rewriter and the readers.
 
 use super::catalog::{self, Extent};
+use super::compaction::LogVersion;
 use super::corruption::Corruption;
 use super::error::StoreError;
 use super::parts::{Logs, Part};
@@ -9,9 +10,10 @@ use super::segment::{Columns, Segments};
 use super::tuning::Tuning;
 use pubsub_core::ids::{Offset, TopicPartition};
 use rusqlite::Connection;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::AtomicU64;
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 pub(super) struct Shared {
     pub(super) sealer: Sealer,
@@ -24,6 +26,8 @@ pub(super) struct Shared {
     /// reused after a truncation, so a reader must not combine batches read before it with batches
     /// read after it.
     pub(super) truncations: AtomicU64,
+    /// How many pieces of each log repairs have replaced as part of a whole copy.
+    copied_pieces: Mutex<BTreeMap<TopicPartition, u64>>,
     pub(super) counts: Counts,
     pub(super) corruption: Corruption,
 }
@@ -48,6 +52,7 @@ impl Shared {
             tuning,
             logs: RwLock::new(logs),
             truncations,
+            copied_pieces: Mutex::default(),
             counts,
             corruption,
         }
@@ -89,6 +94,20 @@ impl Shared {
             self.corruption.add(partition, extent.end - 1);
         }
         Ok(())
+    }
+
+    pub(super) fn copied_pieces(&self) -> MutexGuard<'_, BTreeMap<TopicPartition, u64>> {
+        self.copied_pieces
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn version(&self, partition: TopicPartition) -> LogVersion {
+        LogVersion {
+            partition,
+            part: self.part(partition).map(|part| part.id),
+            copied_pieces: self.copied_pieces().get(&partition).copied().unwrap_or(0),
+        }
     }
 
     pub(super) fn part(&self, partition: TopicPartition) -> Option<Part> {

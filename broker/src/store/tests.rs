@@ -89,6 +89,7 @@ impl Store {
             offset,
             high_watermark,
             is_compacted: false,
+            is_source_in_sync: true,
         };
         let fetch = |from: Offset, _: Copies| {
             std::future::ready(

@@ -5,150 +5,31 @@
 //! retained. This bounds the compaction work per record. It also keeps a log from growing to more
 //! than twice its compacted length.
 
-use crate::cluster::broker::Broker;
-use crate::store::{Change, Clean, Settling, Store, StoreError};
-use pubsub_core::control::kafka_settings;
-use pubsub_core::feature::Feature;
+mod schedule;
 
+pub(crate) use schedule::run;
+
+use crate::store::{Change, Clean, LogVersion, Settling, Store, StoreError};
 use pubsub_core::compaction::{Compaction, Fate, Newest, Timing};
-use pubsub_core::control::image::Image;
 use pubsub_core::ids::{Offset, TopicPartition};
-use pubsub_core::limits::COMPACTION_KEYS_MAX;
-use pubsub_core::partition::{Input, ReplicaView, TransactionsView};
+use pubsub_core::partition::{ReplicaView, TransactionsView};
 use pubsub_core::record::{Batch, BatchError};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::time::{Duration, Instant};
-use tokio_util::sync::CancellationToken;
+use std::collections::{BTreeMap, BTreeSet};
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// After a failed attempt, compaction of that log pauses for this many times the attempt's
-/// duration.
-const RETRY_PAUSE_FACTOR: u32 = 20;
 /// Number of bytes of a log that one step processes. Publishers' writes run between steps.
 const STEP_BYTES: usize = 1 << 20;
-/// A log with this many aborted batches requests the feature level for forgetting them. Fewer take
-/// too little space to justify the end of rollbacks.
-const ABORTED_BATCHES_MANY: u64 = 1_000;
-
-/// Compacts logs until cancelled.
-///
-/// # Errors
-/// None; a log that can't be read now is retried later.
-pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Result<()> {
-    let rounds = async {
-        let mut due = HashMap::new();
-        let mut paused = HashMap::new();
-        loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            let logs = compacted(&broker);
-            due.retain(|partition, (timing, _)| logs.get(partition) == Some(timing));
-            paused.retain(|_, until| Instant::now() < *until);
-            if logs.is_empty() || !broker.reaches(Feature::Compaction) {
-                continue;
-            }
-            for (partition, timing) in logs {
-                let Some(view) = broker.online_view(partition) else {
-                    continue;
-                };
-                let now = Now {
-                    ms: crate::clock::deletion_ms(),
-                    is_in_sync: broker
-                        .image()
-                        .is_some_and(|image| is_in_sync(&image, partition)),
-                    forgets_aborts: forgets_aborts(&broker, &view),
-                    timing,
-                };
-                let end = now.end_of(&view);
-                let is_due = |(_, next): &(Timing, Next)| next.is_now(end, now);
-                if !due.get(&partition).is_none_or(is_due) || paused.contains_key(&partition) {
-                    continue;
-                }
-                let began = Instant::now();
-                match compact(
-                    &broker.inner.store,
-                    partition,
-                    &view,
-                    now,
-                    COMPACTION_KEYS_MAX,
-                )
-                .await
-                {
-                    Ok(Some(Compacted { clean, forgotten })) => {
-                        due.insert(partition, (timing, Next::after(&clean, end, now)));
-                        if let Some(end) = forgotten {
-                            let compacted = Input::Compacted { partition, end };
-                            broker.inner.replicas.send(compacted).await;
-                        }
-                    }
-                    failed => {
-                        tracing::debug!(%partition, error = failed.err().map(tracing::field::display), "a log could not be compacted");
-                        paused.insert(
-                            partition,
-                            Instant::now() + began.elapsed() * RETRY_PAUSE_FACTOR,
-                        );
-                    }
-                }
-            }
-        }
-    };
-    cancel.run_until_cancelled(rounds).await;
-    Ok(())
-}
-
-/// Returns the partitions of compacted topics, each with its topic's compaction timing. Internal
-/// topics are excluded. The `__groups` topic is kept short by snapshots of the coordinator's state
-/// instead.
-fn compacted(broker: &Broker) -> BTreeMap<TopicPartition, Timing> {
-    let Some(image) = broker.image() else {
-        return BTreeMap::new();
-    };
-    let topics = image
-        .topics
-        .iter()
-        .filter(|(_, topic)| topic.config.compact && !topic.name.is_internal());
-    let partitions = topics.flat_map(|(id, topic)| {
-        let timing = kafka_settings::compaction_timing(&topic.config);
-        (0..).zip(&topic.partitions).map(move |(partition, _)| {
-            (
-                TopicPartition {
-                    topic: *id,
-                    partition,
-                },
-                timing,
-            )
-        })
-    });
-    partitions.collect()
-}
-
-/// Returns whether the cluster has [`Feature::ForgottenAborts`]. Requests it if `view` needs it.
-fn forgets_aborts(broker: &Broker, view: &ReplicaView) -> bool {
-    let feature = Feature::ForgottenAborts;
-    match view.aborted_batches() >= ABORTED_BATCHES_MANY {
-        true => broker.reaches(feature),
-        false => broker.image().is_some_and(|image| image.has(feature)),
-    }
-}
-
-/// Returns whether all replicas of a partition are in its ISR.
-fn is_in_sync(image: &Image, partition: TopicPartition) -> bool {
-    image.partition(partition).is_some_and(|entry| {
-        entry
-            .replicas
-            .iter()
-            .all(|replica| entry.isr.contains(replica))
-    })
-}
 
 /// The inputs that decide whether records and tombstones may be removed.
 #[derive(Clone, Copy)]
 struct Now {
     /// The current time in milliseconds since 1970; `None` while the clock is not trusted.
     ms: Option<i64>,
-    /// Whether all replicas are in sync. Tombstones are removed only then, because a replica that
-    /// never receives a tombstone would keep the key's old record.
-    is_in_sync: bool,
-    /// Whether the cluster has [`Feature::ForgottenAborts`].
+    /// All replicas have compacted their logs below this offset. Tombstones and markers are removed
+    /// only there (C1).
+    agreed_end: Offset,
+    /// Another replica waits for this log to be compacted up to this offset.
+    wanted_end: Offset,
+    /// Whether the cluster has `Feature::ForgottenAborts`.
     forgets_aborts: bool,
     timing: Timing,
 }
@@ -221,6 +102,8 @@ struct Due {
     /// Compaction is also due at this time, in milliseconds since 1970. By then the log's
     /// tombstones have been retained for long enough to be removed.
     settled_ms: i64,
+    /// Those tombstones are below this offset.
+    settled_end: Offset,
 }
 
 impl Due {
@@ -229,11 +112,16 @@ impl Due {
         Self {
             end: clean.end + clean.records.max(1) + 1,
             settled_ms: clean.settling.map_or(i64::MAX, settled),
+            settled_end: clean.settling.map_or(0, |settling| settling.end),
         }
     }
 
+    fn has_expired(self, now_ms: Option<i64>) -> bool {
+        now_ms.is_some_and(|now| now >= self.settled_ms)
+    }
+
     fn is_settled(self, now: Now) -> bool {
-        now.is_in_sync && now.ms.is_some_and(|now| now >= self.settled_ms)
+        self.has_expired(now.ms) && self.settled_end <= now.agreed_end
     }
 
     fn is_now(self, end: Offset, now: Now) -> bool {
@@ -246,11 +134,12 @@ impl Due {
 /// compaction must be retried.
 async fn compact(
     store: &Store,
-    partition: TopicPartition,
+    log: LogVersion,
     view: &ReplicaView,
     now: Now,
     keys_max: usize,
 ) -> Result<Option<Compacted>, StoreError> {
+    let partition = log.partition;
     let (mut clean, remembered) = store.clean(partition).await?;
     let stable_end = now.end_of(view);
     let Some(last) = stable_end
@@ -267,7 +156,9 @@ async fn compact(
         }
         (Some(_), None) => return Ok(Some(Compacted::unchanged(clean))),
     };
-    if !Due::after(&clean, now.timing).is_now(end, now)
+    let is_wanted = dirty.start < now.wanted_end && now.wanted_end <= end.min(last);
+    if !is_wanted
+        && !Due::after(&clean, now.timing).is_now(end, now)
         && !is_overdue(store, partition, dirty, now).await?
     {
         return Ok(Some(Compacted::unchanged(clean)));
@@ -275,7 +166,9 @@ async fn compact(
     // Never compact the newest batch. A reader that skips a range of removed records then always
     // finds a batch after that range.
     let newest = store.read(partition, last, stable_end, 1).await?;
-    let limit = newest.first().map_or(0, Batch::base_offset);
+    let Some(limit) = newest.first().map(Batch::base_offset) else {
+        return Ok(None);
+    };
     store.key_index().begin_compaction(partition).await;
     loop {
         let fresh = clean.end.max(view.log_start)..end;
@@ -285,15 +178,8 @@ async fn compact(
             range.end <= view.last_stable(),
             "X1: compaction stays below the last stable offset"
         );
-        let Some(compacted) = round(
-            store,
-            (partition, view),
-            range,
-            (newest, &remembered),
-            clean,
-            now,
-        )
-        .await?
+        let Some(compacted) =
+            round(store, (log, view), range, (newest, &remembered), clean, now).await?
         else {
             return Ok(None);
         };
@@ -349,12 +235,13 @@ async fn is_overdue(
 /// changed meanwhile and the compaction must be retried.
 async fn round(
     store: &Store,
-    (partition, view): (TopicPartition, &ReplicaView),
+    (log, view): (LogVersion, &ReplicaView),
     range: std::ops::Range<Offset>,
     (newest, remembered): (Newest, &BTreeSet<Offset>),
     clean: Clean,
     now: Now,
 ) -> Result<Option<Compacted>, StoreError> {
+    let partition = log.partition;
     let clean_end = range.end;
     let settled = clean
         .settling
@@ -375,7 +262,7 @@ async fn round(
         })
         .await?;
         way = returned;
-        if !changes.is_empty() && !store.compact(partition, clean_end, changes, None).await? {
+        if !changes.is_empty() && !store.compact(log, clean_end, changes, None).await? {
             return Ok(None);
         }
         at = end;
@@ -393,7 +280,7 @@ async fn round(
     let has_transactions = view.transactions != TransactionsView::default();
     let forgotten = (now.forgets_aborts && has_transactions).then_some(at.min(clean_end));
     if let Some(end) = forgotten
-        && !store.forget_transactions(partition, view, end).await?
+        && !store.forget_transactions(log, view, end).await?
     {
         return Ok(None);
     }
@@ -410,9 +297,12 @@ async fn round(
         records: way.records,
         settling,
     };
-    store
-        .compact(partition, clean_end, Vec::new(), Some(clean))
-        .await?;
+    if !store
+        .compact(log, clean_end, Vec::new(), Some(clean))
+        .await?
+    {
+        return Ok(None);
+    }
     tracing::debug!(%partition, end = clean.end, records = clean.records, "a log was compacted");
     Ok(Some(Compacted { clean, forgotten }))
 }
@@ -523,10 +413,12 @@ mod tests {
     use super::*;
     use crate::store::{Opened, StoreConfig, open, samples};
     use pubsub_core::ids::{BrokerId, LeaderEpoch, TopicId};
+    use pubsub_core::limits::COMPACTION_KEYS_MAX;
     use pubsub_core::partition::Role;
     use pubsub_core::partition::{ReplicaWrite, WriteId};
     use pubsub_core::record::{BatchBuilder, Producer, ValueKind};
     use std::path::Path;
+    use std::time::Duration;
     use uuid::Uuid;
 
     const LOG: TopicPartition = TopicPartition {
@@ -539,7 +431,8 @@ mod tests {
     fn at_time(ms: Option<i64>) -> Now {
         Now {
             ms,
-            is_in_sync: true,
+            agreed_end: Offset::MAX,
+            wanted_end: 0,
             forgets_aborts: true,
             timing: Timing::default(),
         }
@@ -552,7 +445,7 @@ mod tests {
         now: Now,
         keys_max: usize,
     ) -> Result<Option<Clean>, StoreError> {
-        let compacted = super::compact(store, at, view, now, keys_max).await?;
+        let compacted = super::compact(store, store.version(at), view, now, keys_max).await?;
         Ok(compacted.map(|compacted| compacted.clean))
     }
 
@@ -852,9 +745,9 @@ mod tests {
         .await;
         round(&store, LOG, &view(0, 3), Some(0)).await.unwrap();
         publish(&store, 3, &[("b", Some("3")), ("b", Some("4"))]).await;
-        for (is_in_sync, left) in [(false, &[1, 4][..]), (true, &[4])] {
+        for (agreed_end, left) in [(1, &[1, 4][..]), (2, &[4])] {
             let now = Now {
-                is_in_sync,
+                agreed_end,
                 ..at_time(Some(9 * DELETIONS_STAY_MS))
             };
             compact(&store, LOG, &view(0, 5), now, COMPACTION_KEYS_MAX)
@@ -1007,7 +900,10 @@ mod tests {
         // Compact a batch that is now below the log start. The result is ignored: such batches are
         // removed lazily, so the change may or may not be applied. In both cases, reads must not
         // return the batch.
-        let _ = store.compact(LOG, 3, changes, None).await.unwrap();
+        let _ = store
+            .compact(store.version(LOG), 3, changes, None)
+            .await
+            .unwrap();
         assert_eq!(
             records(&store, 0).await,
             [(2, "3".to_owned()), (3, "4".to_owned())]

@@ -114,7 +114,7 @@ async fn repair(
     let Some(entry) = image.partition(partition) else {
         return Ok(false);
     };
-    let corrupt = CorruptBatch {
+    let corrupt = |source| CorruptBatch {
         partition,
         offset,
         high_watermark: broker
@@ -124,6 +124,7 @@ async fn repair(
             .topics
             .get(&partition.topic)
             .is_some_and(|topic| topic.config.compact && !topic.name.is_internal()),
+        is_source_in_sync: entry.isr.contains(&source),
     };
     let mut sources: Vec<BrokerId> = entry
         .replicas
@@ -150,7 +151,7 @@ async fn repair(
                 copies,
             )
         };
-        if let Some(repaired) = store.repair(corrupt, fetch, last_stable).await? {
+        if let Some(repaired) = store.repair(corrupt(source), fetch, last_stable).await? {
             broker.inner.metrics.batches_mended.inc_by(repaired.batches);
             let topic = topic_name(&image, partition);
             tracing::warn!(topic, %partition, offset, batches = repaired.batches, from = %source, "corrupt batches were repaired from another replica");

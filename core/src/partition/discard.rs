@@ -17,7 +17,7 @@ impl Replicas {
     /// Deletes the records of an offline replica that `entry` does not assign to this broker. Keeps
     /// them if a leader may still rely on them.
     pub(super) fn discard(&mut self, partition: TopicPartition, entry: &PartitionEntry) {
-        let Some(replica) = self.replicas.get_mut(&partition) else {
+        let Some(replica) = self.replicas.get(&partition) else {
             return;
         };
 
@@ -30,6 +30,20 @@ impl Replicas {
             return;
         }
 
+        self.empty_log(partition);
+    }
+
+    /// Makes a log like that of a new replica. No leader may rely on its records.
+    pub(super) fn empty_log(&mut self, partition: TopicPartition) {
+        // Within one write, the reset would precede these appends.
+        if self.writes.appends(partition) {
+            self.issue_write();
+        }
+        let Some(replica) = self.replicas.get_mut(&partition) else {
+            return;
+        };
+
+        let leader_epoch = replica.log.leader_epoch;
         debug_assert!(
             replica.leading().is_none(),
             "T1: a leader never discards its log"

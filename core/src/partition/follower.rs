@@ -6,6 +6,7 @@ use super::replica::{Completeness, Duty};
 use super::{Action, Replicas, RequestId};
 use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicPartition};
 use crate::invariants::Invariant;
+use crate::mirror::Mode;
 use crate::peer::messages::{ReplicateItem, ReplicateOutcome, ReplicateReply, ReplicateRequest};
 use crate::record::Batch;
 use crate::rules::{Rules, Weakening};
@@ -152,7 +153,11 @@ impl Replicas {
         let logs_agree = agrees(log, item, rules);
         let starts_over = !logs_agree && item.from <= item.log_start;
         if !logs_agree && !starts_over {
-            return diverged(log, item, rules);
+            // A leader that knows nothing of this log begins with such a request. It may have
+            // dropped this replica for a while, in images that this broker has not seen.
+            let outcome = diverged(log, item, rules);
+            self.set_tracked(item.partition, false);
+            return outcome;
         }
 
         let has_lost_records = !replica.is_complete() && log.high_watermark < item.from;
@@ -189,11 +194,47 @@ impl Replicas {
             },
         };
 
+        if starts_over || log.is_empty() {
+            self.set_tracked(item.partition, true);
+        } else if !replica.is_tracked && self.may_lack_deletions(item, &new) {
+            self.empty_log(item.partition);
+            return ReplicateOutcome::Diverged {
+                epoch: LeaderEpoch(0),
+                end_offset: 0,
+            };
+        }
+
         if in_isr && !new.is_empty() {
             self.published_at = Some(self.now);
         }
         self.append_from_leader(item.partition, cut, &new);
         self.acknowledge_item(item)
+    }
+
+    fn set_tracked(&mut self, partition: TopicPartition, is_tracked: bool) {
+        if let Some(replica) = self.replicas.get_mut(&partition) {
+            replica.is_tracked = is_tracked;
+        }
+    }
+
+    /// Returns whether compaction may have removed tombstones or markers from the `new` batches,
+    /// which this log lacks. It must then start over, because its records may need them (C1).
+    ///
+    /// Only committed batches count. No leader relies on a log that lacks one, so emptying it
+    /// endangers no acknowledged record (R1).
+    fn may_lack_deletions(&self, item: &ReplicateItem, new: &[Batch]) -> bool {
+        let image = self.image.as_ref();
+        let topic = image.and_then(|image| image.topics.get(&item.partition.topic));
+        // A mirror has a gap for each of its source's markers. Any other topic may have been
+        // compacted under earlier settings.
+        let is_plain_mirror = topic
+            .is_some_and(|topic| topic.mirroring.mode == Mode::Mirror && !topic.config.compact);
+        if is_plain_mirror || self.rules.without(Weakening::AnyLogContinued) {
+            return false;
+        }
+
+        new.iter()
+            .any(|batch| batch.is_sparse() && batch.base_offset() < item.high_watermark)
     }
 
     /// Raises an alarm and rejects the item, because this log has committed records that differ
@@ -335,6 +376,7 @@ impl Replicas {
             self.changed_views.insert(item.partition);
         }
 
+        replica.is_tracked |= verified_end >= item.high_watermark;
         self.note_verified(item.partition, verified_end);
         ReplicateOutcome::Matched { match_end }
     }

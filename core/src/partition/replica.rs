@@ -15,6 +15,9 @@ pub(super) struct Replica {
     /// Whether an invariant violation was already reported in this leader epoch.
     pub(super) alarmed: bool,
     pub(super) completeness: Completeness,
+    /// Whether the current leader has tracked this log without a break since the log was empty or
+    /// had all committed records. The leader then has every tombstone and marker that it needs.
+    pub(super) is_tracked: bool,
 }
 
 /// Whether a log is known to still hold all committed records that this broker acknowledged before

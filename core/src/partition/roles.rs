@@ -305,6 +305,7 @@ impl Replicas {
             return;
         };
         let old_duty = std::mem::replace(&mut replica.duty, duty);
+        replica.is_tracked = false;
         self.changed_views.insert(partition);
 
         let Duty::Leader(old) = old_duty else { return };
@@ -362,6 +363,7 @@ impl Replicas {
 
         replica.log.leader_epoch = epoch;
         replica.alarmed = false;
+        replica.is_tracked = false;
         if !replica.is_complete() {
             replica.completeness = Completeness::Unknown;
         }

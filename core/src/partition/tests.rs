@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod catch_up;
+mod compacted;
 mod dedup;
 mod idle;
 mod pipeline;

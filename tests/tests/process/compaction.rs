@@ -6,8 +6,10 @@ use pubsub_tests::cluster::process::binary;
 use pubsub_tests::cluster::topic::Topic;
 use pubsub_tests::cluster::{Cluster, Settings};
 use pubsub_tests::http::{Content, Http};
+use pubsub_tests::kafka::batch::Record;
+use pubsub_tests::kafka::transactions::{Transactor, Version};
 use serde_json::{Value, json};
-use std::process::Command;
+use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -137,12 +139,189 @@ async fn the_newest_record_of_each_key_is_left_on_every_replica_also_on_one_that
     assert_eq!(polled["records"][0]["offset"], left[1].0, "{polled}");
 }
 
-fn pubsub(cluster: &Cluster, arguments: &[&str]) {
-    let mut command = Command::new(binary("pubsub"));
-    let done = command
+async fn put(topic: &Topic, key: &str, value: Value) {
+    let record = Content::json(json!({"key": key, "value": value}).to_string());
+    topic.post(1, "", record).await.unwrap().expect(200);
+}
+
+async fn alter(cluster: &Cluster, topic: &Topic, settings: Value) {
+    let url = format!("{}/admin/topics/{}", cluster.url(1), topic.name);
+    let content = Content::json(settings.to_string());
+    let response = Http::default().send("PATCH", &url, content).await;
+    response.unwrap().expect(200);
+}
+
+async fn await_offsets(topic: &Topic, id: u32, expected: &[u64]) {
+    eventually("the replica has these offsets", WAIT_MAX, async || {
+        let left = left(topic, id).await?;
+        let offsets = left.iter().map(|(offset, _)| offset);
+        ensure!(offsets.eq(expected), "{left:?} on broker {id}");
+        Ok(())
+    })
+    .await;
+}
+
+/// Starts brokers that keep a removed replica's log, and that ignore the rule `weakened`, if any.
+async fn start(weakened: &str) -> Arc<Cluster> {
+    let environment = [("PUBSUB_BALANCE", "off"), ("PUBSUB_TEST_WEAKEN", weakened)];
+    let settings = Settings {
+        kafka: true,
+        environment: environment
+            .map(|(name, value)| (name.into(), value.into()))
+            .into(),
+        ..Settings::default()
+    };
+    Arc::new(Cluster::ready(settings).await)
+}
+
+/// Removes a replica while it has a key and an open transaction, and adds it again once the
+/// tombstone and the marker are gone. Returns the topic and that replica's broker.
+async fn with_returned_replica(cluster: &Arc<Cluster>, commits_first: bool) -> (Topic, u32) {
+    let record = |key: &str| Record {
+        key: Some(key.into()),
+        ..Record::of("1")
+    };
+    let topic = Topic::create(cluster, 1, "returning", "rf=3&compact=true").await;
+    let timing = json!({"delete.retention.ms": "1", "max.compaction.lag.ms": "1"});
+    alter(cluster, &topic, json!({"kafka_settings": timing})).await;
+    let leader = topic.leader().await;
+    let away = cluster.others(leader)[1];
+    let address = cluster.place(leader).kafka;
+    let mut producer = Transactor::init(address, &topic.name, Version::One)
+        .await
+        .unwrap();
+
+    put(&topic, "deleted", json!(0)).await;
+    let first = producer.produce(&topic.name, 0, &[record("first")]).await;
+    assert_eq!(first.unwrap(), (0, 1));
+    let replica = format!(
+        "{}/admin/topics/{}/replicas/{away}",
+        cluster.url(1),
+        topic.name
+    );
+    Http::default().delete(&replica).await.unwrap().expect(200);
+    topic.wait_isr(leader, &cluster.others(away)).await;
+
+    put(&topic, "deleted", Value::Null).await;
+    assert_eq!(producer.end(commits_first).await.unwrap(), 0);
+    let second = producer.produce(&topic.name, 0, &[record("second")]).await;
+    assert_eq!(second.unwrap(), (0, 4));
+    // The tombstone that follows the marker shows when both are gone.
+    assert_eq!(producer.end(!commits_first).await.unwrap(), 0);
+    let state = if commits_first {
+        "CompleteAbort"
+    } else {
+        "CompleteCommit"
+    };
+    producer.await_state(state).await.unwrap();
+    put(&topic, "deleted", Value::Null).await;
+    put(&topic, "last", json!(7)).await;
+    let expected = [if commits_first { 1 } else { 4 }, 7];
+    await_offsets(&topic, leader, &expected).await;
+
+    Http::default().post(&replica).await.unwrap().expect(200);
+    topic.wait_isr(leader, &[1, 2, 3]).await;
+    (topic, away)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_returning_replica_agrees_about_deletions_and_transactions_that_it_missed() {
+    let cluster = start("").await;
+    for (commits_first, expected) in [(false, [4, 7]), (true, [1, 7])] {
+        let (topic, returned) = with_returned_replica(&cluster, commits_first).await;
+        await_offsets(&topic, returned, &expected).await;
+        pubsub(&cluster, &["check", &topic.name]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_that_does_not_start_over_is_found_by_a_check() {
+    let cluster = start("AnyLogContinued").await;
+    let (topic, returned) = with_returned_replica(&cluster, false).await;
+
+    let checked = output(&cluster, &["check", &topic.name]);
+    let names_it =
+        String::from_utf8_lossy(&checked.stdout).contains(&format!(": broker {returned} has"));
+    assert!(!checked.status.success() && names_it, "{checked:?}");
+}
+
+/// Returns a topic from which broker 3 has removed the value at offset 1 and its tombstone.
+async fn with_staggered_compaction(cluster: &Arc<Cluster>) -> Topic {
+    let topic = Topic::create(cluster, 1, "staggered", "rf=3").await;
+    for key in ["a", "a", "b", "c", "d", "e", "f"] {
+        put(&topic, key, json!(1)).await;
+    }
+    let settings = json!({"compact": true, "kafka_settings": {"delete.retention.ms": "1"}});
+    alter(cluster, &topic, settings).await;
+    for id in [1, 2, 3] {
+        await_offsets(&topic, id, &[1, 2, 3, 4, 5, 6]).await;
+    }
+
+    // Too little for the logs to be due again. Only the new replica compacts of its own accord.
+    put(&topic, "a", Value::Null).await;
+    put(&topic, "g", json!(1)).await;
+    cluster.kill9(3);
+    cluster.wipe(3);
+    cluster.start_broker(3);
+    await_offsets(&topic, 3, &[2, 3, 4, 5, 6, 8]).await;
+    topic
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tombstone_stays_until_every_replica_has_removed_its_value() {
+    let topic = with_staggered_compaction(&start("").await).await;
+    for id in [1, 2] {
+        assert_eq!(left(&topic, id).await.unwrap()[0].0, 2, "on broker {id}");
+    }
+    for id in [1, 2] {
+        await_offsets(&topic, id, &[2, 3, 4, 5, 6, 8]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tombstone_that_goes_before_the_value_is_found() {
+    let topic = with_staggered_compaction(&start("TombstonesRemovedAlone").await).await;
+    assert_eq!(left(&topic, 1).await.unwrap()[0].0, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_metric_names_the_broker_that_holds_tombstones_back() {
+    let cluster = Arc::new(Cluster::ready(Settings::default()).await);
+    let topic = Topic::create(&cluster, 1, "held", "rf=3").await;
+    put(&topic, "a", json!(1)).await;
+    put(&topic, "a", Value::Null).await;
+    put(&topic, "b", json!(1)).await;
+    cluster.sigterm(3).await.unwrap();
+    topic.wait_isr(1, &[1, 2]).await;
+    let settings = json!({"compact": true, "kafka_settings": {"delete.retention.ms": "1"}});
+    alter(&cluster, &topic, settings).await;
+
+    let is_held = async || {
+        let url = format!("{}/metrics", cluster.url(1));
+        let metrics = Http::default().get(&url).await.unwrap().text();
+        metrics.contains(r#"pubsub_compaction_held_replicas{broker="3",cause="out_of_sync"} 1"#)
+    };
+    eventually("the metric appears", WAIT_MAX, async || {
+        ensure!(is_held().await);
+        Ok(())
+    })
+    .await;
+    await_offsets(&topic, 1, &[1, 2]).await;
+
+    cluster.start_broker(3);
+    await_offsets(&topic, 1, &[2]).await;
+    assert!(!is_held().await);
+}
+
+fn output(cluster: &Cluster, arguments: &[&str]) -> Output {
+    Command::new(binary("pubsub"))
         .args(arguments)
         .env("PUBSUB_BROKERS", cluster.urls().join(","))
         .output()
-        .unwrap();
+        .unwrap()
+}
+
+fn pubsub(cluster: &Cluster, arguments: &[&str]) {
+    let done = output(cluster, arguments);
     assert!(done.status.success(), "{arguments:?}: {done:?}");
 }

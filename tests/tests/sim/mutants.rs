@@ -38,7 +38,11 @@ macro_rules! mutants {
         pub(crate) const TESTED: &[Weakening] = &[$(Weakening::$rule),*];
         // This exhaustive match fails to compile if a `Weakening` variant has no mutation test.
         #[allow(unreachable_patterns, reason = "some rules have several tests")]
-        const _: fn(Weakening) = |rule| match rule { $(Weakening::$rule)|* => () };
+        const _: fn(Weakening) = |rule| match rule {
+            $(Weakening::$rule)|* => (),
+            // This simulator has no compaction. `process/compaction.rs` weakens whole brokers.
+            Weakening::AnyLogContinued | Weakening::TombstonesRemovedAlone => (),
+        };
     };
 }
 

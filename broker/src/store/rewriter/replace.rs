@@ -3,20 +3,20 @@
 use super::rewrite::Rewrite;
 use super::state::Rewriter;
 use crate::store::catalog;
-use crate::store::compaction::{self, Clean};
+use crate::store::compaction::{self, Clean, LogVersion};
 use crate::store::error::StoreError;
 use crate::store::head::detached;
 use crate::store::row::{Changes, Header, Row, changed};
 use crate::store::segment::Columns;
 use crate::store::transaction::{Draft, Transaction};
 use crate::store::transactions::{self, Passed};
-use pubsub_core::ids::{Offset, TopicPartition};
+use pubsub_core::ids::Offset;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
 /// Changes to one log, all or none of which are applied.
 pub(in crate::store) struct Replace {
-    pub(in crate::store) partition: TopicPartition,
+    pub(in crate::store) log: LogVersion,
     /// The high watermark, which is stored in the same transaction as the changes. Compaction
     /// replaces removed batches with one placeholder (a gap), and a log cannot be truncated inside
     /// a gap. A replica never truncates below its high watermark, so storing it protects the gap
@@ -34,7 +34,7 @@ impl Rewriter {
     /// Nothing is applied if one of the old batches has been deleted or changed meanwhile. The same
     /// holds if one of them is in the head during a flush.
     pub(super) fn replace(&mut self, replace: &Replace) -> Result<bool, StoreError> {
-        let partition = replace.partition;
+        let partition = replace.log.partition;
         let found = self
             .shared
             .logs()
@@ -43,6 +43,10 @@ impl Rewriter {
         let Some((part, head_start)) = found else {
             return Ok(false);
         };
+        if self.shared.version(partition) != replace.log {
+            return Ok(false);
+        }
+
         let (moved, in_head) = replace.changes.split_at(
             replace
                 .changes

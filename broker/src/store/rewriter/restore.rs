@@ -60,7 +60,7 @@ impl Rewriter {
         }];
         let usage = self.write(&mut rewrites)?;
 
-        self.turns.transact(|transaction| {
+        let is_installed = self.turns.transact(|transaction| {
             let is_installed = transaction.edit(partition, extent.part, |transaction, draft| {
                 if !rewrites[0].install(transaction.sql, draft)? {
                     return Ok(false);
@@ -75,6 +75,12 @@ impl Rewriter {
                 .iter()
                 .try_for_each(|usage| catalog::record(transaction.sql, usage))?;
             Ok(is_installed)
-        })
+        })?;
+
+        // Only after the commit, so that whoever gets the new version also gets the reset progress.
+        if is_installed && resets_compaction {
+            *self.shared.copied_pieces().entry(partition).or_default() += 1;
+        }
+        Ok(is_installed)
     }
 }

@@ -259,7 +259,7 @@ async fn run(steps: Vec<(bool, Step)>, sealed: bool, segment_bytes: u64) {
             // segments at the same time.
             if opened
                 .store
-                .compact(*partition, 0, changes.clone(), None)
+                .compact(opened.store.version(*partition), 0, changes.clone(), None)
                 .await
                 .unwrap()
             {

@@ -135,7 +135,13 @@ async fn a_search_by_time_skips_records_that_compaction_removed() {
             new: Some(rest),
         },
     ];
-    assert!(opened.store.compact(A, 120, changes, None).await.unwrap());
+    assert!(
+        opened
+            .store
+            .compact(opened.store.version(A), 120, changes, None)
+            .await
+            .unwrap()
+    );
     for query in [TimeQuery::Greatest, TimeQuery::AtOrAfter(2)] {
         assert_eq!(search(&opened.store, 0..120, query).await, Some((8, 800)));
     }

@@ -74,7 +74,7 @@ async fn a_tombstone_returns_with_its_value_if_the_other_replica_has_removed_nei
         opened
             .store
             .compact(
-                A,
+                opened.store.version(A),
                 4,
                 vec![],
                 Some(Clean {
@@ -92,6 +92,79 @@ async fn a_tombstone_returns_with_its_value_if_the_other_replica_has_removed_nei
 
     assert_eq!(all(&opened.store).await, batches);
     assert_eq!(opened.store.clean(A).await.unwrap().0, Clean::default());
+    close(opened).await;
+}
+
+#[tokio::test]
+async fn a_copy_whose_source_fails_halfway_is_repeated_whole() {
+    let batches: Vec<_> = (0..4).map(|base| large(base, 3_000)).collect();
+    let (dir, opened) = volume(&batches).await;
+    let store = &opened.store;
+    change_segment(&dir, "DELETE FROM batch WHERE base_offset = 0");
+
+    // This source has removed the value at 0 and its tombstone at 1, and does not send the rest.
+    let compacted = [batches[0].gap_after(None), batches[1].gap_after(None)];
+    let corrupt = CorruptBatch {
+        partition: A,
+        offset: 0,
+        high_watermark: 4,
+        is_compacted: true,
+        is_source_in_sync: true,
+    };
+    let fetch = |from: Offset, _| {
+        let rest = compacted.iter().filter(|batch| batch.end_offset() > from);
+        std::future::ready(rest.cloned().collect::<Vec<_>>())
+    };
+    let tombstone = async || store.read(A, 1, 2, 1).await.unwrap().remove(0);
+
+    let from_outdated = CorruptBatch {
+        is_source_in_sync: false,
+        ..corrupt
+    };
+    assert_eq!(
+        store.repair(from_outdated, fetch, || 4).await.unwrap(),
+        None
+    );
+    assert_eq!(tombstone().await, batches[1]);
+
+    assert_eq!(store.repair(corrupt, fetch, || 4).await.unwrap(), None);
+    assert!(tombstone().await.is_gap());
+
+    assert!(store.repair_from(A, 0, &batches).await);
+    assert_eq!(all(store).await, batches);
+    close(opened).await;
+}
+
+#[tokio::test]
+async fn a_compaction_does_not_continue_in_a_log_that_was_copied_or_started_over() {
+    let batches = larges(2);
+    let (dir, opened) = volume(&batches).await;
+    let store = &opened.store;
+    let saves = async |version| {
+        let clean = Clean {
+            end: 1,
+            ..Clean::default()
+        };
+        store
+            .compact(version, 1, vec![], Some(clean))
+            .await
+            .unwrap()
+    };
+
+    let before_repair = store.version(A);
+    change_segment(&dir, "DELETE FROM batch WHERE base_offset = 0");
+    let source = [batches[0].gap_after(None), batches[1].clone()];
+    assert!(store.repair_from(A, 0, &source).await);
+    assert!(!saves(before_repair).await);
+
+    let before_reset = store.version(A);
+    let reset = ReplicaWrite {
+        reset_to: Some(0),
+        ..begin(A, batches)
+    };
+    write(store, vec![reset]).await.unwrap();
+    assert!(!saves(before_reset).await);
+    assert!(saves(store.version(A)).await);
     close(opened).await;
 }
 
@@ -160,6 +233,7 @@ async fn a_replica_that_does_not_know_of_an_abort_is_repaired_without_its_record
             offset: 0,
             high_watermark: 5,
             is_compacted,
+            is_source_in_sync: true,
         };
         assert!(store.repair(corrupt, fetch, || 4).await.unwrap().is_some());
 

@@ -202,7 +202,7 @@ async fn fill(store: &Store) {
     };
     assert!(
         store
-            .compact(C, 30, changes.collect(), Some(clean))
+            .compact(store.version(C), 30, changes.collect(), Some(clean))
             .await
             .unwrap()
     );

@@ -317,7 +317,7 @@ impl Step {
             Self::Compact(partition, change) => loop {
                 // Retry, because a compaction is rejected while the disk is full.
                 match store
-                    .compact(partition, 0, vec![(*change).clone()], None)
+                    .compact(store.version(partition), 0, vec![(*change).clone()], None)
                     .await
                 {
                     Ok(false) => {}

@@ -1,0 +1,84 @@
+//! Tests of which logs may continue with compacted batches (C1).
+
+use super::super::*;
+use super::world::*;
+use crate::peer::messages::{ReplicateItem, ReplicateRequest};
+use crate::rules::Weakening;
+
+/// Returns a cluster whose logs hold one record.
+fn with_one_record(rules: Rules) -> World {
+    let mut world = World::with(1, &[1, 2, 3], rules);
+    world.run(100);
+    world.publish(1, records(1, "value"), Acks::All);
+    world.run(100);
+    world
+}
+
+fn restart(world: &mut World) {
+    world.crash(3);
+    world.start(3);
+    world.register(3);
+    world.learn(3);
+}
+
+/// Sends broker 3 a gap of one offset, and returns its log end.
+fn push_gap(world: &mut World, from: Offset, high_watermark: Offset) -> Offset {
+    let batch = records(1, "tombstone").placed(from, LeaderEpoch(1), 5);
+    let item = ReplicateItem {
+        partition: part(0),
+        leader_epoch: world.entry().leader_epoch,
+        from,
+        prev_epoch: LeaderEpoch(1),
+        batches: vec![batch.gap_after(None)],
+        high_watermark,
+        log_start: 0,
+    };
+    let epoch = |id| world.image.brokers[&BrokerId(id)].broker_epoch;
+    let request = ReplicateRequest {
+        from_epoch: epoch(1),
+        to_epoch: epoch(3),
+        items: vec![item],
+    };
+    world.deliver(Packet::Request {
+        push: PushId(0),
+        from: 1,
+        run: world.nodes[&1].run,
+        to: 3,
+        request,
+    });
+    world.view(3).log_end
+}
+
+#[test]
+fn a_log_starts_over_once_after_its_leader_lost_track_of_it() {
+    let new_epoch = |world: &mut World| {
+        world.elect(1);
+        world.learn(3);
+    };
+    let unseen_removal = |world: &mut World| assert_eq!(push_gap(world, 9, 9), 1);
+    let breaks: [fn(&mut World); 3] = [restart, new_epoch, unseen_removal];
+
+    for interrupt in breaks {
+        let mut world = with_one_record(Rules::default());
+        interrupt(&mut world);
+        let ends = [1, 0, 1].map(|from| push_gap(&mut world, from, 9));
+        assert_eq!(ends, [0, 1, 2]);
+
+        let mut world = with_one_record(Rules::all_but(&[Weakening::AnyLogContinued]));
+        interrupt(&mut world);
+        assert_eq!(push_gap(&mut world, 1, 9), 2);
+    }
+}
+
+#[test]
+fn a_log_that_only_fell_behind_continues() {
+    let mut world = with_one_record(Rules::default());
+    assert_eq!(push_gap(&mut world, 1, 9), 2);
+}
+
+#[test]
+fn a_log_with_all_committed_records_is_never_emptied() {
+    let mut world = with_one_record(Rules::default());
+    restart(&mut world);
+    assert_eq!(push_gap(&mut world, 1, 1), 2);
+}
