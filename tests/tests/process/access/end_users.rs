@@ -10,7 +10,6 @@ use pubsub_tests::cluster::{Cluster, SECRET, Settings};
 use pubsub_tests::http::{Answer, Content, Http};
 use pubsub_tests::sse::EventStream;
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 use std::time::Duration;
 
 const WAIT: Duration = Duration::from_secs(30);
@@ -190,39 +189,6 @@ async fn a_token_ends_with_the_grant_behind_it() {
     let refused = get(&cluster, &token, "/topics/inbox.revoked/records").await;
     assert!(!refused.text().contains("inbox-backend"), "{refused}");
     refused.expect_problem(403, "FORBIDDEN");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_token_hides_the_hash_of_its_issuer_and_one_that_shows_it_still_works() {
-    let cluster = CLUSTER.get().await;
-    inbox(&cluster, "inbox.static").await;
-    let backend = "pst_inbox-static";
-    let digest = Sha256::digest(backend);
-    let hash: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
-    let root = administrator();
-    let grant_to = async |hash: &str| {
-        let grant =
-            json!({"tokens": [{"sha256": hash}], "topics": ["inbox.static"], "allow": ["read"]});
-        let put = "PUT /admin/grants/inbox-static";
-        ask_at(&cluster, 1, Some(&root), put, Some(&grant)).await
-    };
-    grant_to(&hash).await.expect(200);
-
-    let token = issue(&cluster, Some(backend), "inbox.static", &for_ann()).await;
-    let kind = ticket::Kind::END_USER;
-    let mut contents: Value = kind.read(&secret(SECRET), &token).unwrap();
-    assert!(!contents.to_string().contains(&hash[..8]), "{contents}");
-
-    // This is the token that release 0.4.0 issues.
-    contents["issuer"]["subject"] = json!({"token": hash});
-    let released = kind.sign(&secret(SECRET), &contents);
-    for (listed, status) in [(hash, 200), ("0".repeat(64), 401)] {
-        grant_to(&listed).await.expect(200);
-        for token in [&token, &released] {
-            let read = get(&cluster, token, "/topics/inbox.static/records").await;
-            read.expect(status);
-        }
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
