@@ -359,7 +359,6 @@ impl Members {
                     .filter(|epoch| *epoch > 0);
                 let (consumer, instance) = consumer.as_ref().map(split).unzip();
                 let commit = |(index, (place, next)): (usize, &(TopicPartition, i64))| {
-                    let annotation = annotations.get(index).cloned();
                     GroupRequest::Commit(CommitOffset {
                         reader: Reader::Group(group.clone()),
                         consumer: consumer.clone(),
@@ -369,7 +368,7 @@ impl Members {
                         member_epoch,
                         again: false,
                         instance: instance.clone().flatten(),
-                        annotation: annotation.map(|it| it.for_offset(*next)),
+                        annotation: annotations.get(index).cloned(),
                         transaction: *transaction,
                     })
                 };

@@ -107,8 +107,7 @@ pub struct Annotation {
     /// Arbitrary text from the client.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub metadata: String,
-    /// The leader epoch of the last processed record. A negative value is not an epoch: see
-    /// [`Self::for_offset`].
+    /// The leader epoch of the last processed record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader_epoch: Option<i32>,
 }
@@ -117,23 +116,6 @@ impl Annotation {
     /// Returns whether the annotation has neither metadata nor a leader epoch.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
-    }
-
-    /// Returns the annotation to store when a client commits `next` as the next offset to read.
-    ///
-    /// Kafka returns a negative offset as it was committed, and clients then apply their reset
-    /// policy. KafkaJS resets in this way, with −1 for the log end and −2 for the log start. Such a
-    /// commit has no processed record, so the offset takes the place of that record's epoch.
-    pub(super) fn for_offset(mut self, next: i64) -> Self {
-        if next < 0 {
-            self.leader_epoch = Some(i32::try_from(next).unwrap_or(-1));
-        }
-        self
-    }
-
-    /// Returns the offset that the client committed, if it was negative.
-    pub(crate) fn negative_offset(&self) -> Option<i64> {
-        self.leader_epoch.filter(|epoch| *epoch < 0).map(i64::from)
     }
 }
 

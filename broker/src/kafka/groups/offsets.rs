@@ -138,7 +138,10 @@ async fn positions(service: &Service, cx: &Context, asked: Wanted, stable: bool)
         let of_topic = known.entry(entry.name.to_string()).or_default();
         of_topic.insert(
             partition.cast_signed(),
-            Ok(Committed::from_stored(finished, annotation)),
+            Ok(Committed {
+                next: finished + 1,
+                annotation,
+            }),
         );
     }
     for (topic, partition) in pending.into_iter().filter(|_| stable) {

@@ -22,11 +22,6 @@ impl Groups {
             let Some(name) = name_of(*topic) else {
                 continue;
             };
-            // To a Kafka consumer, a negative offset means the same as none. A backup could only
-            // hold it as offset 0, from which the group would replay the topic.
-            if finished.annotation.negative_offset().is_some() {
-                continue;
-            }
 
             // The leader epoch is not exported, because leader epochs start over in a restored
             // cluster.

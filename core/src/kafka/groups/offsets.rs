@@ -9,21 +9,10 @@ use crate::group::kafka::Annotation;
 /// A committed offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Committed {
-    /// The offset of the next record to read. If it is negative, the client's reset policy decides.
+    /// The offset of the next record to read.
     pub next: i64,
     /// The extra data that the client stores with the offset.
     pub annotation: Annotation,
-}
-
-impl Committed {
-    /// Returns what a client committed, given the stored offset of the last processed record.
-    pub fn from_stored(offset: i64, mut annotation: Annotation) -> Self {
-        let next = annotation.negative_offset().unwrap_or(offset + 1);
-        if next < 0 {
-            annotation.leader_epoch = None;
-        }
-        Self { next, annotation }
-    }
 }
 
 /// Reads an `OffsetCommit` request: the member, and the next offset to read in each partition.

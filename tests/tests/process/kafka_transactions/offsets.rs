@@ -1,11 +1,10 @@
-//! Tests which offsets a consumer can commit in a transaction, and that its group membership is
-//! checked when it commits and fetches them.
+//! Tests that a consumer's group membership is checked when it commits offsets in a transaction,
+//! and when it fetches offsets.
 
 use super::{CLUSTER, VERSIONS, start};
 use bytes::Bytes;
 use pubsub_core::kafka::Api;
 use pubsub_core::kafka::codec::Writer;
-use pubsub_tests::http::Http;
 use pubsub_tests::kafka::client::{Client, Target};
 use pubsub_tests::kafka::transactions::{Commit, Version};
 
@@ -168,35 +167,5 @@ async fn a_member_of_the_consumer_protocol_fetches_offsets_only_in_its_current_e
             },
         );
         assert_eq!(fetched.await.unwrap().0, code, "{member:?} in {epoch}");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_negative_offset_is_fetched_as_it_was_committed_and_is_not_exported() {
-    let cluster = CLUSTER.get().await;
-    let (name, mut producer) = start(&cluster, Version::Two).await;
-    let is_exported = async || {
-        let first_page = format!("{}/export/progress", cluster.url(1));
-        let mut url = first_page.clone();
-        loop {
-            let page = Http::new().get(&url).await.unwrap().expect(200);
-            if page.to_string().contains(&format!("\"{name}\"")) {
-                return true;
-            }
-            let Some(cursor) = page["next"].as_u64() else {
-                return false;
-            };
-            url = format!("{first_page}?cursor={cursor}");
-        }
-    };
-
-    for (next, fetched) in [(5, 5), (-1, -1), (-2, -2), (0, 0), (i64::MIN, -1)] {
-        let code = producer.commit_offset(&name, &name, 0, next).await.unwrap();
-        assert_eq!(code, 0);
-        producer.commit().await.unwrap();
-
-        let found = producer.client.offset(&name, &name, 0, true).await;
-        assert_eq!(found.unwrap(), (0, fetched));
-        assert_eq!(is_exported().await, next >= 0, "{next}");
     }
 }
