@@ -297,6 +297,8 @@ pub struct Replicas {
     /// The wall-clock time at which `now` was 0, in milliseconds since the Unix epoch. Adding `now`
     /// gives the timestamp for new records. Each `Input::Flush` updates this value.
     wall: i64,
+    /// The wall-clock time of the last replication request, from which its batches' age follows.
+    received_ms: i64,
     writes: writes::Writes,
     timers: timers::Timers,
     lag_at: Option<Mono>,
@@ -370,6 +372,7 @@ impl Replicas {
             gathered: BTreeMap::new(),
             rounds: rounds::Rounds::default(),
             wall: 0,
+            received_ms: 0,
             writes: writes::Writes::default(),
             timers: timers::Timers::default(),
             lag_at: None,

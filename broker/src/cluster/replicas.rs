@@ -549,6 +549,9 @@ impl ReplicasTask {
                 } => {
                     let id = RequestId(self.new_ticket().0);
                     self.requests.insert(id, reply);
+                    self.parts
+                        .machine
+                        .set_received_ms(crate::clock::trusted_ms());
                     self.step(Input::Request { id, from, request }).await?;
                 }
                 ToReplicas::Input(input) => self.step(*input).await?,
@@ -630,6 +633,10 @@ impl ReplicasTask {
     /// Queues a write at the store, without waiting for its sync. Its completion arrives through
     /// `written`.
     async fn write(&mut self, id: WriteId, writes: Vec<ReplicaWrite>) -> anyhow::Result<()> {
+        for write in writes.iter().filter(|write| write.reset_to == Some(0)) {
+            tracing::info!(partition = %write.partition, "a replica was emptied, because it has moved away or must be copied again");
+        }
+
         let written = self.written_tx.clone();
         let counts = self.signals.writes.clone();
         let number = counts.start();

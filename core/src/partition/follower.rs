@@ -4,6 +4,7 @@
 use super::log::Log;
 use super::replica::{Completeness, Duty};
 use super::{Action, Replicas, RequestId};
+use crate::control::kafka_settings::compaction_timing;
 use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicPartition};
 use crate::invariants::Invariant;
 use crate::mirror::Mode;
@@ -21,6 +22,11 @@ enum Cut {
 }
 
 impl Replicas {
+    /// Sets the time of the next replication requests, in milliseconds since the Unix epoch.
+    pub fn set_received_ms(&mut self, now_ms: i64) {
+        self.received_ms = now_ms;
+    }
+
     /// Handles a replication request from a leader. The response is sent only after all records
     /// that it acknowledges are synced to disk.
     pub(super) fn receive(&mut self, id: RequestId, from: BrokerId, request: &ReplicateRequest) {
@@ -223,18 +229,27 @@ impl Replicas {
     /// Only committed batches count. No leader relies on a log that lacks one, so emptying it
     /// endangers no acknowledged record (R1).
     fn may_lack_deletions(&self, item: &ReplicateItem, new: &[Batch]) -> bool {
+        let is_thinned = |it: &&Batch| it.is_sparse() && it.base_offset() < item.high_watermark;
+        let Some(oldest) = new.iter().find(is_thinned) else {
+            return false;
+        };
         let image = self.image.as_ref();
         let topic = image.and_then(|image| image.topics.get(&item.partition.topic));
-        // A mirror has a gap for each of its source's markers. Any other topic may have been
-        // compacted under earlier settings.
-        let is_plain_mirror = topic
-            .is_some_and(|topic| topic.mirroring.mode == Mode::Mirror && !topic.config.compact);
-        if is_plain_mirror || self.rules.without(Weakening::AnyLogContinued) {
+        let Some(topic) = topic.filter(|_| !self.rules.without(Weakening::AnyLogContinued)) else {
             return false;
+        };
+
+        // Nobody waited for a replica that was removed, whatever the topic's settings were then.
+        // The gaps of a mirror without compaction only stand for its source's markers.
+        let entry = self.entry(item.partition);
+        if entry.is_some_and(|entry| entry.adding.contains(&self.config.me)) {
+            return topic.config.compact || topic.mirroring.mode != Mode::Mirror;
         }
 
-        new.iter()
-            .any(|batch| batch.is_sparse() && batch.base_offset() < item.high_watermark)
+        // The others have waited for this replica, unless its volume is an old copy, or they ran
+        // 0.4.0. Even then, nothing young is removed. Half of the time allows for clocks that differ.
+        let age_ms = self.received_ms.saturating_sub(oldest.base_timestamp_ms());
+        topic.config.compact && age_ms >= compaction_timing(&topic.config).tombstone_ms / 2
     }
 
     /// Raises an alarm and rejects the item, because this log has committed records that differ

@@ -5,11 +5,14 @@ use super::world::*;
 use crate::peer::messages::{ReplicateItem, ReplicateRequest};
 use crate::rules::Weakening;
 
-/// Returns a cluster whose logs hold one record.
+const DAY_MS: i64 = 24 * 3_600_000;
+
+/// Returns a cluster whose logs hold one record. Broker 3 counts as being added.
 fn with_one_record(rules: Rules) -> World {
     let mut world = World::with(1, &[1, 2, 3], rules);
     world.run(100);
     world.publish(1, records(1, "value"), Acks::All);
+    world.edit_part(0, |entry| entry.adding = vec![BrokerId(3)]);
     world.run(100);
     world
 }
@@ -81,4 +84,25 @@ fn a_log_with_all_committed_records_is_never_emptied() {
     let mut world = with_one_record(Rules::default());
     restart(&mut world);
     assert_eq!(push_gap(&mut world, 1, 1), 2);
+}
+
+#[test]
+fn a_replica_that_stayed_assigned_starts_over_only_if_tombstones_may_have_expired() {
+    for (compact, age_ms, end) in [(true, 60_000, 2), (true, DAY_MS, 0), (false, DAY_MS, 2)] {
+        let mut world = with_one_record(Rules::default());
+        world.edit_part(0, |entry| entry.adding.clear());
+        world.edit(|image| {
+            let topic = image.topics.get_mut(&part(0).topic).unwrap();
+            Arc::make_mut(topic).config.compact = compact;
+        });
+        restart(&mut world);
+
+        world
+            .node(3)
+            .machine
+            .as_mut()
+            .unwrap()
+            .set_received_ms(age_ms);
+        assert_eq!(push_gap(&mut world, 1, 9), end);
+    }
 }
