@@ -58,6 +58,13 @@ pub(super) fn save(connection: &Connection, part: i64, clean: &Clean) -> rusqlit
     Ok(())
 }
 
+pub(super) fn delete(connection: &Connection, part: i64) -> rusqlite::Result<()> {
+    connection
+        .prepare_cached("DELETE FROM compaction WHERE part = ?1")?
+        .execute([part])
+        .map(drop)
+}
+
 /// Reads a log's compaction progress. Also returns the base offsets of the batches that the log
 /// tracks in order to detect retries by idempotent producers.
 pub(super) fn clean(
@@ -69,7 +76,7 @@ pub(super) fn clean(
     Ok((clean, remembered.into_iter().collect()))
 }
 
-/// Reads a log's compaction progress, unless it has never been compacted or copied by a repair.
+/// Reads a log's compaction progress, if any is stored.
 pub(super) fn saved(connection: &Connection, part: i64) -> rusqlite::Result<Option<Clean>> {
     let mut clean = rows_of(connection, "compaction", part, |row| {
         let settling = match row.get(4)? {

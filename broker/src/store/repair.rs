@@ -10,7 +10,7 @@
 //! transactions to its copies (X1).
 
 use super::catalog::{self, Extent};
-use super::rewriter::{Request, Restore};
+use super::rewriter::{Request, Restore, Scope};
 use super::row::Row;
 use super::{Form, Store, StoreError, compaction, transactions};
 use pubsub_core::ids::{Offset, TopicPartition};
@@ -167,7 +167,7 @@ impl Store {
                 self.copy_log(corrupt, piece.offsets, &decided, &last_stable)
                     .await?
             }
-            false => self.install(partition, piece, false).await?,
+            false => self.install(partition, piece, Scope::OnePiece).await?,
         };
 
         if is_done {
@@ -194,7 +194,12 @@ impl Store {
             .part(partition)
             .ok_or(StoreError::UnknownPartition { partition })?;
         let committed_end = high_watermark.max(part.high_watermark).min(part.log_end);
-        for mut range in [part.log_start..last.start, last.end..committed_end, last] {
+        let ranges = [
+            (part.log_start..last.start, false),
+            (last.end..committed_end, false),
+            (last, true),
+        ];
+        for (mut range, is_last) in ranges {
             while !range.is_empty() {
                 let Some(piece) = self
                     .collect_decided(partition, range.start, committed_end, fetch, last_stable)
@@ -203,7 +208,12 @@ impl Store {
                     return Ok(false);
                 };
                 range.start = piece.offsets.end;
-                if !self.install(partition, piece, true).await? {
+                let scope = if is_last && range.is_empty() {
+                    Scope::EndOfCopy
+                } else {
+                    Scope::PartOfCopy
+                };
+                if !self.install(partition, piece, scope).await? {
                     return Ok(false);
                 }
             }
@@ -368,7 +378,7 @@ impl Store {
         &self,
         partition: TopicPartition,
         piece: Piece,
-        resets_compaction: bool,
+        scope: Scope,
     ) -> Result<bool, StoreError> {
         let Piece {
             extent,
@@ -383,7 +393,7 @@ impl Store {
             offsets,
             rows,
             high_watermark: compacted_end.unwrap_or(0),
-            resets_compaction,
+            scope,
         };
         let (done, installed) = oneshot::channel();
         self.request(Request::Restore(restore, done)).await?;

@@ -16,7 +16,7 @@ mod state;
 
 use super::error::StoreError;
 pub(super) use replace::Replace;
-pub(super) use restore::Restore;
+pub(super) use restore::{Restore, Scope};
 pub(super) use state::Rewriter;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

@@ -22,9 +22,17 @@ pub(in crate::store) struct Restore {
     /// log cannot be truncated inside a gap. After a restart, the stored high watermark shows that
     /// the whole gap is committed and so needs no truncation.
     pub(in crate::store) high_watermark: Offset,
-    /// Whether to reset the log's compaction progress. This is needed if `rows` may contain records
-    /// that compaction had already removed from this replica.
-    pub(in crate::store) resets_compaction: bool,
+    pub(in crate::store) scope: Scope,
+}
+
+/// How much of a log a repair replaces. A copy of the whole log resets its compaction progress,
+/// because it may bring back records that compaction had removed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::store) enum Scope {
+    OnePiece,
+    /// More pieces follow. Progress that is stored as zero marks the log as half copied.
+    PartOfCopy,
+    EndOfCopy,
 }
 
 impl Rewriter {
@@ -38,7 +46,7 @@ impl Rewriter {
             offsets,
             rows,
             high_watermark,
-            resets_compaction,
+            scope,
         } = restore;
         let Some(part) = self.shared.part(partition) else {
             return Ok(false);
@@ -65,8 +73,12 @@ impl Rewriter {
                 if !rewrites[0].install(transaction.sql, draft)? {
                     return Ok(false);
                 }
-                if resets_compaction {
-                    compaction::save(transaction.sql, extent.part, &Clean::default())?;
+                match scope {
+                    Scope::OnePiece => {}
+                    Scope::PartOfCopy => {
+                        compaction::save(transaction.sql, extent.part, &Clean::default())?;
+                    }
+                    Scope::EndOfCopy => compaction::delete(transaction.sql, extent.part)?,
                 }
                 draft.part.high_watermark = draft.part.high_watermark.max(high_watermark);
                 Ok(true)
@@ -78,7 +90,7 @@ impl Rewriter {
         })?;
 
         // Only after the commit, so that whoever gets the new version also gets the reset progress.
-        if is_installed && resets_compaction {
+        if is_installed && scope != Scope::OnePiece {
             *self.shared.copied_pieces().entry(partition).or_default() += 1;
         }
         Ok(is_installed)

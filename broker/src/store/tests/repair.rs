@@ -132,6 +132,11 @@ async fn a_copy_whose_source_fails_halfway_is_repeated_whole() {
 
     assert!(store.repair_from(A, 0, &batches).await);
     assert_eq!(all(store).await, batches);
+
+    // The finished copy leaves no mark, so the next repair replaces only its own piece.
+    let version = store.version(A);
+    assert!(store.repair_from(A, 0, &batches).await);
+    assert_eq!(store.version(A), version);
     close(opened).await;
 }
 
