@@ -92,8 +92,9 @@ fn a_replica_that_stayed_assigned_starts_over_only_if_tombstones_may_have_expire
         let mut world = with_one_record(Rules::default());
         world.edit_part(0, |entry| entry.adding.clear());
         world.edit(|image| {
-            let topic = image.topics.get_mut(&part(0).topic).unwrap();
-            Arc::make_mut(topic).config.compact = compact;
+            let mut topic = (*image.topics[&part(0).topic]).clone();
+            topic.config.compact = compact;
+            image.topics.insert(part(0).topic, Arc::new(topic));
         });
         restart(&mut world);
 
