@@ -83,7 +83,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The oldest and newest feature levels that this program can read and write.
-pub const VERSIONS: (u16, u16) = (1, 9);
+pub const VERSIONS: (u16, u16) = (1, 10);
 
 /// Matches an admin request with its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -97,6 +97,14 @@ pub enum Feature {
     /// A topic can have the setting `retention_groups`, and a queue can set the retention of its
     /// dead-letter topic.
     GroupRetention,
+    /// Coordinators store that a Kafka client has committed a negative offset.
+    NegativeOffsets,
+    /// In a token for end users, the hash of the issuer's static token is encrypted.
+    EncryptedIssuers,
+    /// The image holds where a promoted mirror's logs ended, so that its source's readers can resume.
+    InheritedPositions,
+    /// Coordinators store selectors for single principals once a group's shared ones are used up.
+    ReservedSelectors,
 }
 
 impl Feature {
@@ -146,6 +154,10 @@ impl Feature {
             | Self::GroupRetention
             | Self::ExtendedJobControl
             | Self::ExtendedQuotas => 9,
+            Self::EncryptedIssuers
+            | Self::InheritedPositions
+            | Self::NegativeOffsets
+            | Self::ReservedSelectors => 10,
         }
     }
 }

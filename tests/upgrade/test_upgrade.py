@@ -18,7 +18,7 @@ from load import Load, running
 from remote_reads import RemoteReads
 
 #: The highest level of the current program.
-FEATURE_LEVEL = 9
+FEATURE_LEVEL = 10
 #: How long after the last broker's upgrade the controller would raise the level, in seconds.
 RAISE_DELAY = 600 * SCALE
 
