@@ -12,6 +12,7 @@ mod late_writes;
 mod plan;
 mod promote;
 mod retention;
+mod secret;
 mod selection;
 mod source;
 mod status;

@@ -19,6 +19,7 @@ mod topics;
 pub(super) use options::{KafkaArgs, is_kafka};
 
 use super::content::{End, GroupState, Page, SourceTopics};
+use super::secret::Secret;
 use crate::exit::Failure;
 use client::Client;
 use groups::Groups;
@@ -43,9 +44,12 @@ impl Kafka {
     pub(super) fn new(
         addresses: &str,
         ca_pem: Option<&[u8]>,
+        token: Option<Secret>,
         args: &KafkaArgs,
     ) -> Result<Self, Failure> {
-        let options = args.options(addresses, ca_pem).map_err(Failure::usage)?;
+        let options = args
+            .options(addresses, ca_pem, token)
+            .map_err(Failure::usage)?;
         Ok(Self {
             client: Client::new(options),
             groups: Groups::default(),

@@ -6,6 +6,7 @@
 use super::cluster::Cluster;
 use super::content::{End, GroupState, Page, SourceTopics};
 use super::kafka::{Kafka, KafkaArgs, is_kafka};
+use super::secret::Secret;
 use crate::exit::Failure;
 use clap::Args;
 use pubsub_client::credentials::Credentials;
@@ -53,8 +54,9 @@ impl Source {
         };
         let ca_pem = args.source_ca_file.as_ref().map(read).transpose()?;
 
+        let token = Secret::of(TOKEN_VARIABLE, args.source_token_file.as_deref());
         if is_kafka(addresses) {
-            let kafka = Kafka::new(addresses, ca_pem.as_deref(), &args.kafka)?;
+            let kafka = Kafka::new(addresses, ca_pem.as_deref(), token, &args.kafka)?;
             return Ok(Self::Kafka(Box::new(kafka)));
         }
         if args.kafka.is_used() {
@@ -63,12 +65,10 @@ impl Source {
             ));
         }
 
-        let token = std::env::var(TOKEN_VARIABLE).ok();
-        let token = token.filter(|token| !token.trim().is_empty());
-        let credentials = match (token, &args.source_token_file) {
-            (Some(token), _) => Credentials::Token(token),
-            (None, Some(file)) => read(file).map(|_| Credentials::File(file.clone()))?,
-            (None, None) => Credentials::None,
+        let credentials = match token {
+            Some(Secret::Text(token)) => Credentials::Token(token),
+            Some(Secret::File(file)) => read(&file).map(|_| Credentials::File(file))?,
+            None => Credentials::None,
         };
         Cluster::at(addresses, credentials, ca_pem).map(Self::Pubsub)
     }

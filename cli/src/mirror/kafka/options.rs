@@ -1,5 +1,7 @@
 //! The options that reach a Kafka cluster: addresses, TLS and SASL.
 
+use crate::mirror::secret::Secret;
+use crate::signals::say;
 use clap::{Args, ValueEnum};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -46,6 +48,9 @@ pub(super) enum Mechanism {
     ScramSha256,
     #[value(name = "SCRAM-SHA-512")]
     ScramSha512,
+    /// A token implies it.
+    #[value(skip)]
+    OauthBearer,
 }
 
 pub(super) struct Options {
@@ -57,12 +62,7 @@ pub(super) struct Options {
 pub(super) struct Login {
     pub(super) mechanism: Mechanism,
     pub(super) user: String,
-    password: Password,
-}
-
-enum Password {
-    Text(String),
-    File(PathBuf),
+    pub(super) secret: Secret,
 }
 
 /// The address of a broker.
@@ -92,6 +92,7 @@ impl KafkaArgs {
         &self,
         addresses: &str,
         ca_pem: Option<&[u8]>,
+        token: Option<Secret>,
     ) -> Result<Options, String> {
         let has_tls = addresses.trim_start().starts_with(TLS_SCHEME);
         let scheme = if has_tls {
@@ -115,7 +116,7 @@ impl KafkaArgs {
         Ok(Options {
             bootstrap,
             tls: has_tls.then(|| self.tls(ca_pem)).transpose()?,
-            login: self.login()?,
+            login: self.login(token)?,
         })
     }
 
@@ -149,29 +150,33 @@ impl KafkaArgs {
         Ok(TlsConnector::from(Arc::new(config)))
     }
 
-    fn login(&self) -> Result<Option<Login>, String> {
-        let variable = std::env::var(PASSWORD_VARIABLE).ok();
-        let password = match variable.filter(|text| !text.is_empty()) {
-            Some(text) => Some(Password::Text(text)),
-            None => self.source_password_file.clone().map(Password::File),
+    fn login(&self, token: Option<Secret>) -> Result<Option<Login>, String> {
+        let password = Secret::of(PASSWORD_VARIABLE, self.source_password_file.as_deref());
+        let (mechanism, user, secret) = match (self.source_mechanism, &self.source_user, password) {
+            (None, None, None) => match token {
+                Some(token) => (Mechanism::OauthBearer, String::new(), token),
+                None => return Ok(None),
+            },
+            (Some(mechanism), Some(user), Some(password)) => {
+                if token.is_some() {
+                    say("[WARN] --source-user overrides the token for the source");
+                }
+                (mechanism, user.clone(), password)
+            }
+            _ => {
+                return Err(format!(
+                    "SASL needs --source-mechanism, --source-user, and a password in \
+                     --source-password-file or {PASSWORD_VARIABLE}"
+                ));
+            }
         };
 
-        match (self.source_mechanism, self.source_user.clone(), password) {
-            (None, None, None) => Ok(None),
-            (Some(mechanism), Some(user), Some(password)) => {
-                let login = Login {
-                    mechanism,
-                    user,
-                    password,
-                };
-                login.password()?;
-                Ok(Some(login))
-            }
-            _ => Err(format!(
-                "SASL needs --source-mechanism, --source-user, and a password in \
-                 --source-password-file or {PASSWORD_VARIABLE}"
-            )),
-        }
+        secret.current()?;
+        Ok(Some(Login {
+            mechanism,
+            user,
+            secret,
+        }))
     }
 }
 
@@ -185,16 +190,6 @@ fn certificates(pem: &[u8], option: &str) -> Result<Vec<CertificateDer<'static>>
     all.ok()
         .filter(|all| !all.is_empty())
         .ok_or_else(|| format!("{option} is not a PEM certificate"))
-}
-
-impl Login {
-    /// Returns the current password. A file is read each time, so that its password can rotate.
-    pub(super) fn password(&self) -> Result<String, String> {
-        match &self.password {
-            Password::Text(text) => Ok(text.clone()),
-            Password::File(file) => Ok(read(file)?.trim_end_matches(['\r', '\n']).to_owned()),
-        }
-    }
 }
 
 impl Address {
@@ -223,7 +218,7 @@ mod tests {
 
     #[test]
     fn the_first_address_decides_the_scheme_of_all() {
-        let options = KafkaArgs::default().options("kafka://a:1, kafka://b:2,[::1]:3", None);
+        let options = KafkaArgs::default().options("kafka://a:1, kafka://b:2,[::1]:3", None, None);
         let bootstrap = options.unwrap().bootstrap;
         let found: Vec<_> = bootstrap.iter().map(|it| (&*it.host, it.port)).collect();
 
@@ -246,7 +241,7 @@ mod tests {
             (&nothing, "kafka+tls://a:1", text, "not a PEM certificate"),
             (&only_user, "kafka://a:1", None, "--source-mechanism"),
         ] {
-            let error = args.options(addresses, ca_pem).err().unwrap();
+            let error = args.options(addresses, ca_pem, None).err().unwrap();
             assert!(error.contains(expected), "{addresses}: {error}");
             assert!(!error.contains("hunter2"));
         }

@@ -1,5 +1,5 @@
-//! Logs in with SASL PLAIN (RFC 4616) or SCRAM (RFC 5802). As in Kafka, names and passwords are not
-//! normalized.
+//! Logs in with SASL PLAIN (RFC 4616), SCRAM (RFC 5802) or OAUTHBEARER (RFC 7628). As in Kafka, names
+//! and passwords are not normalized.
 
 use super::connection::Connection;
 use super::error::{Error, check};
@@ -18,13 +18,16 @@ use std::ops::RangeInclusive;
 const ITERATIONS: RangeInclusive<u32> = 4_096..=100_000;
 
 pub(super) async fn log_in(connection: &mut Connection, login: &Login) -> Result<(), Error> {
+    let password = login.secret.current().map_err(Error::Failed)?;
     let (name, algorithm) = match login.mechanism {
+        Mechanism::OauthBearer => return present_token(connection, password.trim()).await,
         Mechanism::Plain => ("PLAIN", None),
         Mechanism::ScramSha256 => ("SCRAM-SHA-256", Some(ScramAlgorithm::Sha256)),
         Mechanism::ScramSha512 => ("SCRAM-SHA-512", Some(ScramAlgorithm::Sha512)),
     };
-    let password = login.password().map_err(Error::Failed)?;
-    handshake(connection, name).await?;
+    if !handshake(connection, name).await? {
+        return Err(Error::Denied("this port does not use SASL".to_owned()));
+    }
 
     let Some(algorithm) = algorithm else {
         send(connection, format!("\0{}\0{password}", login.user)).await?;
@@ -50,7 +53,22 @@ pub(super) async fn log_in(connection: &mut Connection, login: &Login) -> Result
     }
 }
 
-async fn handshake(connection: &mut Connection, mechanism: &str) -> Result<(), Error> {
+/// As with Pubsub, a broker without authentication needs no token.
+async fn present_token(connection: &mut Connection, token: &str) -> Result<(), Error> {
+    if !handshake(connection, "OAUTHBEARER").await? {
+        return Ok(());
+    }
+
+    // Kafka rejects a token with a message, and not with an error code.
+    let why = send(connection, format!("n,,\x01auth=Bearer {token}\x01\x01")).await?;
+    if why.is_empty() {
+        return Ok(());
+    }
+    Err(Error::Denied(format!("the login failed: {why}")))
+}
+
+/// Returns whether the port uses SASL.
+async fn handshake(connection: &mut Connection, mechanism: &str) -> Result<bool, Error> {
     let body = |to: &mut Writer, _: i16| _ = to.string(mechanism);
     let response = connection.call(Api::SaslHandshake, &[1], &body).await?;
 
@@ -62,7 +80,11 @@ async fn handshake(connection: &mut Connection, mechanism: &str) -> Result<(), E
             "the broker offers {offered:?}, but not {mechanism}"
         )));
     }
-    check(code).map_err(|error| error.about("SASL login"))
+    if code == Code::IllegalSaslState as i16 {
+        return Ok(false);
+    }
+    check(code).map_err(|error| error.about("SASL login"))?;
+    Ok(true)
 }
 
 /// Sends a SASL message, and returns the broker's.

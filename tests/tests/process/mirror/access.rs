@@ -1,7 +1,7 @@
 //! Mirroring with authentication in both clusters.
 
 use super::{
-    await_committed, await_copy, await_problem, call, clusters, command, commit, create, get,
+    await_committed, await_copy, await_problem, call, clusters, command, commit, create, done, get,
     one_broker, output, publish, run_command,
 };
 use pubsub_client::peer_auth::PeerSecret;
@@ -146,5 +146,25 @@ async fn what_the_source_hides_is_not_taken_as_deleted() {
         await_problem(&target, "deleted", "was deleted").await;
         await_committed(&target, "hidden", 1).await;
         assert!(get(&target, "/groups/deleted").await.is_err());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_kafka_source_gets_the_token_from_its_file() {
+    for settings in [with_authentication, one_broker] {
+        let (source, target) = clusters(settings).await;
+        let root = token(Subject::Administrator);
+        show(&source.url(1), &root);
+        create(&source, json!({"name": "t"})).await;
+        publish(&source, "t", 0..3).await;
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, format!("{root}\n")).unwrap();
+
+        let kafka = format!("kafka://{}", source.place(1).kafka);
+        let arguments = ["promote", "--topic", "t", "-o", "json", "--source", &kafka];
+        let mut promote = with_tokens(command(&source, &target, &arguments), "", &root);
+        let promoted = done(promote.arg("--source-token-file").arg(file.path())).await;
+
+        assert_eq!(promoted["topics"][0]["ends"], json!([3]));
     }
 }
