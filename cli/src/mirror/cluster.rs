@@ -359,32 +359,40 @@ impl Cluster {
     /// Returns whether the cluster confirms that it has no such topic.
     pub(super) async fn lacks_topic(&self, topic: &TopicName) -> Result<bool, Failure> {
         let request = Request::get(format!("/admin/topics/{}", segment(topic.as_str())));
-        Ok(self.refusal(request).await? == Some(ProblemCode::TopicNotFound))
+        let missing = ProblemCode::TopicNotFound;
+        Ok(self.refusal(request, missing).await? == Some(missing))
     }
 
     /// Returns whether [`Self::groups`] omits the reader's progress for lack of a permission. No
     /// route reports that, so this tries one that needs the same permission.
     pub(super) async fn hides(&self, reader: &Reader, topic: &str) -> Result<bool, Failure> {
-        let request = if let Reader::Group(group) = reader {
-            Request::get(format!("/groups/{}/jobs", segment(group.as_str())))
+        let (request, missing) = if let Reader::Group(group) = reader {
+            let request = Request::get(format!("/groups/{}/jobs", segment(group.as_str())))
                 .query("topic", topic)
-                .query("limit", 1)
+                .query("limit", 1);
+            (request, ProblemCode::GroupNotFound)
         } else if let Some(tenant) = tenant_of_reader(reader) {
-            Request::get(format!("/admin/tenants/{}", segment(tenant)))
+            let request = Request::get(format!("/admin/tenants/{}", segment(tenant)));
+            (request, ProblemCode::TenantNotFound)
         } else {
             return Ok(false);
         };
-        Ok(self.refusal(request).await? == Some(ProblemCode::Forbidden))
+        Ok(self.refusal(request, missing).await? == Some(ProblemCode::Forbidden))
     }
 
-    /// Returns the code with which an authenticated request is refused, if it is.
-    async fn refusal(&self, request: Request) -> Result<Option<ProblemCode>, Failure> {
+    /// Returns the code if a request is forbidden, or its subject is `missing`. Any other error
+    /// says nothing about the subject, and is a failure.
+    async fn refusal(
+        &self,
+        request: Request,
+        missing: ProblemCode,
+    ) -> Result<Option<ProblemCode>, Failure> {
         let Err(error) = self.client.transport().send(request.probed()).await else {
             return Ok(None);
         };
         match error.problem_code() {
-            None | Some(ProblemCode::Unauthenticated) => Err(error.into()),
-            code => Ok(code),
+            Some(code) if code == missing || code == ProblemCode::Forbidden => Ok(Some(code)),
+            _ => Err(error.into()),
         }
     }
 

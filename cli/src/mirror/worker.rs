@@ -18,6 +18,7 @@ use crate::signals::say;
 use pubsub_core::amount;
 use pubsub_core::ids::{Offset, Reader, TopicName};
 use pubsub_core::mirror::wire::{Action, ITEMS_MAX, ModeChange, Outcome, Report};
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -27,6 +28,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The longest pause between two reports. Other workers take a mirror without reports as abandoned.
 const REPORT_INTERVAL_MAX: Duration = Duration::from_secs(10);
+
+/// How long a reader counts as hidden before the source is asked again. That only delays a removal.
+const HIDDEN_RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Parses a duration such as `5s`.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
@@ -70,6 +74,8 @@ struct Session<'a> {
     lags: Vec<Option<u64>>,
     /// What the last snapshot left out.
     omissions: Omissions,
+    /// When the source last refused to show a reader's progress in a topic.
+    hidden: BTreeMap<(String, Reader), Instant>,
     /// Whether a plan has failed. Either cluster may have been replaced since.
     has_lost_contact: bool,
 }
@@ -153,6 +159,7 @@ impl<'a> Worker<'a> {
             applied_to: BTreeMap::new(),
             lags: Vec::new(),
             omissions: Omissions::new(),
+            hidden: BTreeMap::new(),
             has_lost_contact: false,
         };
 
@@ -294,7 +301,7 @@ impl<'a> Worker<'a> {
 
         let mut current = self.target.groups().await?;
         session.omissions = self
-            .spare_hidden(&links, &snapshot.groups, &mut current)
+            .spare_hidden(&links, &snapshot.groups, &mut current, &mut session.hidden)
             .await?;
         session.omissions.extend(held);
         if let Some((topic, reason)) = session.omissions.first_key_value()
@@ -324,13 +331,19 @@ impl<'a> Worker<'a> {
         links: &[Link],
         wanted: &GroupState,
         current: &mut GroupState,
+        hidden: &mut BTreeMap<(String, Reader), Instant>,
     ) -> Result<Omissions, Failure> {
+        let mut absent = current.absent_from(wanted);
+        absent.retain(|(topic, _)| Link::index_of(links, topic).is_some());
+        hidden.retain(|key, at| absent.contains(key) && at.elapsed() < HIDDEN_RECHECK_INTERVAL);
+
         let mut omissions = Omissions::new();
-        for (topic, reader) in current.absent_from(wanted) {
-            if Link::index_of(links, &topic).is_none()
-                || !self.source.hides(&reader, &topic).await?
-            {
-                continue;
+        for (topic, reader) in absent {
+            if let Entry::Vacant(unknown) = hidden.entry((topic.clone(), reader.clone())) {
+                if !self.source.hides(&reader, &topic).await? {
+                    continue;
+                }
+                unknown.insert(Instant::now());
             }
 
             current.remove(&topic, &reader);

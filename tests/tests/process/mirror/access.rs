@@ -1,5 +1,7 @@
 //! Mirroring with authentication in both clusters.
 
+mod hidden;
+
 use super::{
     await_committed, await_copy, await_problem, call, clusters, command, commit, create, done, get,
     one_broker, output, publish, run_command,
