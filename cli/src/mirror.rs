@@ -9,6 +9,7 @@ mod delayed;
 mod groups;
 mod kafka;
 mod late_writes;
+mod losses;
 mod plan;
 mod promote;
 mod retention;

@@ -4,6 +4,7 @@
 //! Kafka's ends include the records of open transactions.
 
 use super::cluster::Cluster;
+use super::content::SourceTopic;
 use super::source::Source;
 use crate::exit::Failure;
 use pubsub_core::ids::{Offset, TopicName};
@@ -14,8 +15,8 @@ use std::ops::Range;
 /// How many partitions the error names. It only counts the others.
 const PARTITIONS_NAMED_MAX: usize = 20;
 
-/// The offsets of a partition that only Kafka has.
-struct Missing {
+/// The offsets of a partition that only the source has.
+pub(super) struct Missing {
     topic: TopicName,
     partition: u32,
     /// Never empty.
@@ -60,7 +61,6 @@ pub(super) async fn check(
     ))
 }
 
-/// Compares Kafka's log ends with the copied ones, also in partitions that were added since.
 async fn find(
     source: &Source,
     target: &Cluster,
@@ -74,6 +74,15 @@ async fn find(
         .collect();
 
     let sources = source.topics().await.map_err(Failure::of_source)?.topics;
+    beyond(source, &sources, &copied).await
+}
+
+/// Compares the source's log ends with the copied ones, also in partitions that were added since.
+pub(super) async fn beyond(
+    source: &Source,
+    sources: &[SourceTopic],
+    copied: &BTreeMap<TopicName, Vec<Offset>>,
+) -> Result<Vec<Missing>, Failure> {
     let positions: Vec<Position> = sources
         .iter()
         .filter(|it| copied.contains_key(&it.name))
@@ -103,7 +112,7 @@ fn missing_at(position: &Position, copied_ends: &[Offset], end: Offset) -> Optio
     })
 }
 
-fn describe(missing: &[Missing]) -> String {
+pub(super) fn describe(missing: &[Missing]) -> String {
     let named = missing.iter().take(PARTITIONS_NAMED_MAX);
     let mut parts: Vec<String> = named.map(Missing::describe).collect();
 

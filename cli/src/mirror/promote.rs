@@ -5,6 +5,7 @@ use super::cluster::{Cluster, for_each};
 use super::content::each;
 use super::groups::Ends;
 use super::late_writes;
+use super::losses;
 use super::plan::{Link, Plan, Planner, Role, next_generation, positions_of, stamp_of};
 use super::retention;
 use super::selection::Selection;
@@ -19,7 +20,7 @@ use clap::Args;
 use pubsub_core::ids::{Offset, TopicName};
 use pubsub_core::limits::REDRIVE_STEP_LETTERS;
 use pubsub_core::mirror::wire::{Action, Follow, ListedTopic, Listing, ModeChange, Settled};
-use pubsub_core::mirror::{CopyStatus, MISSED_TOMBSTONES, Mode};
+use pubsub_core::mirror::{CopyStatus, MISSED_TOMBSTONES, Mode, Origin};
 use pubsub_core::selector::Selector;
 use pubsub_core::wire::error::ProblemCode;
 use serde::Serialize;
@@ -38,10 +39,10 @@ pub(crate) struct PromoteArgs {
     /// A topic to promote, or a pattern with *. Repeat the option for more. Dead-letter topics are included [default: all mirrors]
     #[arg(long = "topic", value_name = "PATTERN")]
     topics: Vec<Selector>,
-    /// Do not contact the source. Whatever was not copied yet is lost
+    /// Do not wait for the source or freeze it. Whatever was not copied yet is lost. If the source responds afterwards, the missing offsets are listed
     #[arg(long)]
     force: bool,
-    /// How long a planned promotion may take
+    /// How long the promotion may take
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = worker::duration)]
     timeout: Duration,
     #[command(flatten)]
@@ -72,20 +73,28 @@ struct Promotion {
 }
 
 #[derive(Serialize)]
-struct Promoted {
-    topic: TopicName,
+pub(super) struct Promoted {
+    pub(super) topic: TopicName,
     /// The log end of each partition, if it is known.
-    ends: Vec<Option<Offset>>,
+    pub(super) ends: Vec<Option<Offset>>,
     /// How current the mirror was. Only a forced promotion has it.
     #[serde(skip_serializing_if = "Option::is_none")]
     copy: Option<CopyStatus>,
+    /// Only a forced promotion has it.
+    #[serde(skip)]
+    pub(super) source: Option<Origin>,
 }
 
 pub(super) async fn run(args: PromoteArgs) -> Result<(), Failure> {
     let selection = Selection::new(args.topics);
     let mut checked = Ok(());
     let topics = if args.force {
-        force(&Cluster::connect(&args.connection).await?, selection).await?
+        let forced = async { force(&Cluster::connect(&args.connection).await?, selection).await };
+        tokio::time::timeout(args.timeout, forced)
+            .await
+            .map_err(|_| {
+                Failure::local("the promotion timed out").hint(Stage::Promoting.hint(false))
+            })??
     } else {
         let source = Source::new(&args.source)?;
         let target = Cluster::connect(&args.connection).await?;
@@ -103,6 +112,9 @@ pub(super) async fn run(args: PromoteArgs) -> Result<(), Failure> {
         is_in_doubt: checked.is_err(),
     };
     args.output.print(&promotion, shown);
+    if args.force {
+        losses::warn_of_records(&args.source, &promotion.topics).await;
+    }
     checked
 }
 
@@ -346,6 +358,7 @@ fn promoted(link: &Link, ends: &Ends) -> Promoted {
         topic: link.name.clone(),
         ends: (0..link.partitions).map(end_of).collect(),
         copy: None,
+        source: None,
     }
 }
 
@@ -368,6 +381,7 @@ async fn force(target: &Cluster, selection: Selection) -> Result<Vec<Promoted>, 
     let names: Vec<_> = mirrors.iter().map(|topic| topic.name.clone()).collect();
 
     access::warn(None, target).await;
+    losses::warn_of_groups(target, &mirrors).await;
 
     // Fence the workers first, so that the ends are those at which clients continue.
     let claims: Vec<_> = mirrors
@@ -393,6 +407,7 @@ async fn force(target: &Cluster, selection: Selection) -> Result<Vec<Promoted>, 
             topic: topic.name.clone(),
             ends: ends.map(|end| end.ok().map(|end| end.offset)).collect(),
             copy: topic.mirror.copy.clone(),
+            source: topic.mirror.source.clone(),
         });
     }
 

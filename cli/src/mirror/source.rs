@@ -36,6 +36,15 @@ pub(super) struct SourceArgs {
     kafka: KafkaArgs,
 }
 
+impl SourceArgs {
+    pub(super) fn is_used(&self) -> bool {
+        self.source.is_some()
+            || self.source_token_file.is_some()
+            || self.source_ca_file.is_some()
+            || self.kafka.is_used()
+    }
+}
+
 /// The cluster that is copied.
 pub(super) enum Source {
     Pubsub(Cluster),

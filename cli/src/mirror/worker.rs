@@ -501,7 +501,9 @@ fn link_reports<'a>(
     failure: Option<&Failure>,
 ) -> Vec<(&'a TopicName, u64, Report)> {
     let plan = session.plan;
-    let age_ms = |at: Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
+    // The topics of one snapshot get the same age, so that a promotion can tell which it left out.
+    let now = Instant::now();
+    let age_ms = |at: Instant| u64::try_from((now - at).as_millis()).unwrap_or(u64::MAX);
 
     let mut reports = Vec::new();
     let mut first = 0;

@@ -468,3 +468,15 @@ async fn a_planned_promotion_repeats_the_last_purge_and_names_what_it_leaves() {
     let refused = output(&mut command(&source, &target, &typo)).await;
     assert_eq!(refused.status.code(), Some(2), "{refused:?}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forced_promotion_ends_at_its_timeout() {
+    let target = Cluster::ready(one_broker()).await;
+    let mut force = command(&target, &target, &["promote", "--force", "--timeout", "1s"]);
+    target.kill9(1);
+
+    let failed = output(&mut force).await;
+
+    let said = String::from_utf8_lossy(&failed.stderr);
+    assert!(said.contains("the promotion timed out"), "{said}");
+}

@@ -60,6 +60,44 @@ async fn an_open_transaction_holds_up_only_the_state_that_counts_on_its_topic() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_forced_promotion_names_the_missing_output_and_the_groups_ahead_of_it() {
+    let (source, target) = clusters(one_broker).await;
+    for name in ["input", "output", "other"] {
+        create(&source, json!({"name": name})).await;
+        publish(&source, name, 0..3).await;
+    }
+    commit(&source, "output", "readers", 0).await;
+    let _worker = start_worker(&source, &target, "*");
+    await_committed(&target, "readers", 0).await;
+
+    let kafka = source.place(1).kafka;
+    let mut transactor = Transactor::init(kafka, "id", Version::One).await.unwrap();
+    let records = [Record::of("open")];
+    assert_eq!(
+        transactor.produce("output", 0, &records).await.unwrap().0,
+        0
+    );
+    publish(&source, "output", 0..1).await;
+    // The second snapshot shows that the first was reported.
+    for offset in 0..2 {
+        commit(&source, "input", "billing", offset).await;
+        await_committed(&target, "billing", offset).await;
+    }
+
+    let forced = output(&mut command(&source, &target, &["promote", "--force"])).await;
+
+    assert!(forced.status.success(), "{forced:?}");
+    let warned = String::from_utf8_lossy(&forced.stderr);
+    for text in [
+        "topic output is behind",
+        "newer progress: billing\n",
+        "not copied: topic output, partition 0, offsets 3 to 4\n",
+    ] {
+        assert_eq!(warned.matches(text).count(), 1, "{text}: {warned}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_kafka_record_of_11_mb_holds_up_only_its_topic() {
     let (source, target) = clusters(one_broker).await;
     for name in ["large", "other"] {

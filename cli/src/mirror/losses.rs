@@ -1,0 +1,82 @@
+//! Names what a forced promotion loses. Nothing here can make it fail.
+
+use super::cluster::Cluster;
+use super::late_writes::{self, Missing};
+use super::promote::Promoted;
+use super::source::{Source, SourceArgs};
+use super::status::last_snapshot;
+use crate::exit::Failure;
+use crate::output::list;
+use crate::signals::say;
+use pubsub_core::mirror::wire::ListedTopic;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long to wait for a cluster that may be lost or degraded.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Names the mirrors that the newest snapshot left out, and the groups that it advanced.
+pub(super) async fn warn_of_groups(target: &Cluster, mirrors: &[&ListedTopic]) {
+    let copies = mirrors
+        .iter()
+        .filter_map(|it| Some((it.name.as_str(), it.mirror.copy.as_ref()?)));
+    let applied = copies.clone().filter(|(_, copy)| copy.has_snapshot);
+    let ages: BTreeMap<_, _> = applied
+        .map(|(name, copy)| (name, copy.snapshot_age_ms))
+        .collect();
+    let age_of = |topic: &str| ages.get(topic).copied().unwrap_or(u64::MAX);
+
+    let newest = ages.values().min().copied().unwrap_or(u64::MAX);
+    let behind: Vec<_> = copies.filter(|(name, _)| age_of(name) > newest).collect();
+    if behind.is_empty() {
+        return;
+    }
+
+    let groups = timeout(TIMEOUT, target.groups()).await;
+    let groups = groups.ok().and_then(Result::ok).unwrap_or_default();
+    for (name, copy) in behind {
+        let ahead: BTreeSet<_> = groups
+            .progress
+            .iter()
+            .filter(|it| age_of(&it.topic) < age_of(name))
+            .filter_map(|it| it.group_id.as_ref())
+            .collect();
+        say(&format!(
+            "[WARN] topic {name} is behind the other mirrors (last snapshot: {}). Consumers that \
+             publish to it may be ahead of their output: before you start them, move them back to \
+             where they were then. Groups known to have newer progress: {}",
+            last_snapshot(copy),
+            list(ahead)
+        ));
+    }
+}
+
+/// Names the offsets that only the source has, if there is a source and it responds.
+pub(super) async fn warn_of_records(args: &SourceArgs, promoted: &[Promoted]) {
+    if !args.is_used() || promoted.is_empty() {
+        return;
+    }
+    let missing = timeout(TIMEOUT, find_missing(args, promoted)).await;
+    match missing.unwrap_or_else(|_| Err(Failure::local("the source does not respond"))) {
+        Ok(missing) if missing.is_empty() => say("[WARN] the source is still running"),
+        Ok(missing) => say(&format!(
+            "[WARN] the source is still running, and has offsets that were not copied: {}",
+            late_writes::describe(&missing)
+        )),
+        Err(failure) => failure.warn("can't list the missing offsets"),
+    }
+}
+
+async fn find_missing(args: &SourceArgs, promoted: &[Promoted]) -> Result<Vec<Missing>, Failure> {
+    let source = Source::new(args)?;
+    let listed = source.topics().await.map_err(Failure::of_source)?;
+
+    let ends_of = |topic: &Promoted| {
+        let origin = topic.source.as_ref()?;
+        let ends: Option<Vec<_>> = topic.ends.iter().copied().collect();
+        (origin.cluster_id == listed.cluster_id).then_some((topic.topic.clone(), ends?))
+    };
+    let copied = promoted.iter().filter_map(ends_of).collect();
+    late_writes::beyond(&source, &listed.topics, &copied).await
+}
