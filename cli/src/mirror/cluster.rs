@@ -23,7 +23,7 @@ use pubsub_core::mirror::wire::{
 };
 use pubsub_core::record::Batch;
 use pubsub_core::tenancy::tenant_of_reader;
-use pubsub_core::wire::admin::{GroupList, GroupStatus};
+use pubsub_core::wire::admin::{GroupList, GroupStatus, TopicPatch};
 use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::tenants::{Members, TenantDescription};
 use pubsub_core::wire::work::WorkSettings;
@@ -167,6 +167,18 @@ impl Cluster {
             .into_iter()
             .collect::<Result<(), String>>()
             .map_err(Failure::local)
+    }
+
+    pub(super) async fn set_replication_factor(
+        &self,
+        topic: &TopicName,
+        factor: u32,
+    ) -> Result<(), Failure> {
+        let patch = TopicPatch::default().with_replication_factor(Some(factor));
+        let path = format!("/admin/topics/{}", segment(topic.as_str()));
+        let request = Request::new(Method::PATCH, path).held_for(TIMEOUT);
+        self.client.transport().send(request.json(&patch)).await?;
+        Ok(())
     }
 
     /// Confirms that this program's changes to the topics have taken effect on every broker.

@@ -7,6 +7,7 @@ use super::source::Source;
 use super::takeover::{Findings, Takeover};
 use crate::exit::Failure;
 use crate::output::list;
+use crate::signals::say;
 use pubsub_core::control::kafka_settings::compaction_timing;
 use pubsub_core::control::mirrored_config;
 use pubsub_core::ids::{Offset, TopicName};
@@ -260,6 +261,11 @@ impl Planner {
                     continue;
                 }
                 Step::Reserve => {
+                    if let Err(failure) = self.set_replication_factor(target, own).await {
+                        let reason = format!("can't apply --rf: {}", failure.message());
+                        plan.stopped.insert(topic.name.clone(), transient(reason));
+                        continue;
+                    }
                     let follow = self.follow(topic, origin, own, &targets);
                     changes.push(change(Action::Follow(Box::new(follow))));
                     plan.stopped.insert(topic.name.clone(), being_checked());
@@ -386,6 +392,29 @@ impl Planner {
             }
             Some(_) | None => Step::Claim,
         }
+    }
+
+    /// Applies `--rf` to a topic that is about to be taken over, unless its owner would undo that.
+    async fn set_replication_factor(
+        &self,
+        target: &Cluster,
+        own: Option<&ListedTopic>,
+    ) -> Result<(), Failure> {
+        let Some((own, factor)) = own.zip(self.replication_factor) else {
+            return Ok(());
+        };
+        let config = &own.settings.config;
+        if config.replication_factor == factor {
+            return Ok(());
+        }
+        if config.owner.is_some() {
+            say(&format!(
+                "[WARN] topic {} has an owner, whose replication factor overrides --rf",
+                own.name
+            ));
+            return Ok(());
+        }
+        target.set_replication_factor(&own.name, factor).await
     }
 
     fn follow(

@@ -2,7 +2,8 @@
 
 use super::{
     WAIT_MAX, assert_read_only, await_committed, await_copy, await_field, call, clusters, command,
-    commit, create, done, get, one_broker, output, publish, records, request, start_worker,
+    commit, create, done, get, one_broker, output, publish, records, request, run_command,
+    start_worker,
 };
 use anyhow::{Context, ensure};
 use pubsub_core::ids::TopicName;
@@ -10,8 +11,8 @@ use pubsub_core::mirror::wire::{
     Action, Extension, FRAMED_MEDIA_TYPE, Import, ModeChange, Report, frame,
 };
 use pubsub_core::record::Batch;
-use pubsub_tests::cluster::Cluster;
 use pubsub_tests::cluster::await_condition::eventually;
+use pubsub_tests::cluster::{Cluster, Settings};
 use pubsub_tests::http::{Content, Http};
 use pubsub_tests::kafka::Connection;
 use pubsub_tests::kafka::batch::{self, Record};
@@ -395,4 +396,26 @@ async fn a_mirror_whose_records_differ_stops_and_is_not_promoted() {
     assert!(text.contains("turn them off for the source"), "{text}");
     let mirror = request(&target, "GET /admin/topics/other", Value::Null).await;
     assert_eq!(mirror.unwrap().status, 404);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_topic_that_is_taken_over_gets_the_replication_factor() {
+    let (source, target) = tokio::join!(
+        Cluster::ready(one_broker()),
+        Cluster::ready(Settings::default())
+    );
+    for (name, factor) in [("fewer", 1), ("more", 3)] {
+        create(&source, json!({"name": name})).await;
+        publish(&source, name, 0..3).await;
+        create(&target, json!({"name": name, "replication_factor": factor})).await;
+    }
+
+    let mut run = run_command(&source, &target, "*");
+    let _worker = run.args(["--rf", "2"]).spawn().unwrap();
+
+    for name in ["fewer", "more"] {
+        await_copy(&source, &target, name, 0).await;
+        let path = format!("/admin/topics/{name}");
+        await_field(&target, &path, "/replication_factor", json!(2)).await;
+    }
 }
