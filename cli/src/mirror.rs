@@ -89,12 +89,15 @@ pub(crate) struct RunArgs {
     /// A topic to copy, or a pattern with *. Repeat the option for more. Dead-letter topics are included
     #[arg(long = "topic", value_name = "PATTERN", required = true)]
     topics: Vec<Selector>,
-    /// Replication factor of the mirrors that are created [default: the target's default]
+    /// Replication factor of the mirrors that are created, and of empty topics that become mirrors [default: the target's default]
     #[arg(long, visible_alias = "replication-factor", value_parser = clap::value_parser!(u32).range(1..=i64::from(REPLICATION_FACTOR_MAX)))]
     rf: Option<u32>,
     /// How often to copy offsets, queues, delayed records and settings. Records are copied continuously
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = worker::duration)]
     snapshot_interval: Duration,
+    /// Also copy all grants (access rules) and tenants, replacing those with the same names. Needs an administrator's token for the source
+    #[arg(long)]
+    grants: bool,
     #[command(flatten)]
     source: SourceArgs,
     #[command(flatten)]
@@ -115,6 +118,9 @@ async fn mirror(args: RunArgs) -> Result<(), Failure> {
     let target = Cluster::connect(&args.connection).await?;
     let planner = Planner::new(Role::Standby, Selection::new(args.topics), args.rf);
     let mut worker = Worker::new(&source, &target, planner, args.snapshot_interval);
+    if args.grants {
+        worker.copy_grants()?;
+    }
 
     // Nothing needs to finish, because the target's logs are the only checkpoint.
     tokio::select! {

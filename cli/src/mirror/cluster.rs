@@ -10,6 +10,7 @@ use crate::exit::Failure;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use pubsub_client::Client;
+use pubsub_client::admin::Admin;
 use pubsub_client::brokers::parse_list;
 use pubsub_client::credentials::Credentials;
 use pubsub_client::transport::{Request, TransportConfig, segment};
@@ -25,7 +26,7 @@ use pubsub_core::record::Batch;
 use pubsub_core::tenancy::tenant_of_reader;
 use pubsub_core::wire::admin::{GroupList, GroupStatus, TopicPatch};
 use pubsub_core::wire::error::ProblemCode;
-use pubsub_core::wire::tenants::{Members, TenantDescription};
+use pubsub_core::wire::tenants::{Tenant, TenantDescription};
 use pubsub_core::wire::work::WorkSettings;
 use reqwest::Method;
 use reqwest::header::HeaderValue;
@@ -58,13 +59,12 @@ const STATE_BYTES_MAX: usize = 1 << 20;
 const REBUILT_AFTER: Duration = Duration::from_secs(10);
 
 /// Who may use a cluster.
-#[derive(Default)]
+#[derive(Default, PartialEq)]
 pub(super) struct Access {
     /// Whether authentication is on.
     pub(super) is_enforced: bool,
     pub(super) grants: GrantSpecs,
-    /// The prefix and the members of each tenant.
-    pub(super) tenants: BTreeMap<String, (String, Members)>,
+    pub(super) tenants: BTreeMap<String, Tenant>,
 }
 
 pub(super) struct Cluster {
@@ -360,12 +360,23 @@ impl Cluster {
         let grants = transport.json(get("/admin/grants")).await?;
         let tenants: Vec<TenantDescription> = transport.json(get("/admin/tenants")).await?;
 
-        let entry = |it: TenantDescription| (it.name, (it.tenant.prefix, it.tenant.members));
+        let entry = |it: TenantDescription| (it.name, it.tenant);
         Ok(Access {
             is_enforced: !session["subject"].is_null(),
             grants,
             tenants: tenants.into_iter().map(entry).collect(),
         })
+    }
+
+    /// Like [`Self::access`], with the verifiers of SCRAM users.
+    pub(super) async fn export_access(&self) -> Result<Access, Failure> {
+        let mut access = self.access().await?;
+        access.grants = self.admin().export_grants().await?;
+        Ok(access)
+    }
+
+    pub(super) fn admin(&self) -> Admin {
+        self.client.admin()
     }
 
     /// Returns whether the cluster confirms that it has no such topic.

@@ -42,6 +42,9 @@ pub(crate) struct PromoteArgs {
     /// Do not wait for the source or freeze it. Whatever was not copied yet is lost. If the source responds afterwards, the missing offsets are listed
     #[arg(long)]
     force: bool,
+    /// Also copy all grants (access rules) and tenants, replacing those with the same names. Needs an administrator's token for the source
+    #[arg(long, conflicts_with = "force")]
+    grants: bool,
     /// How long the promotion may take
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = worker::duration)]
     timeout: Duration,
@@ -99,6 +102,9 @@ pub(super) async fn run(args: PromoteArgs) -> Result<(), Failure> {
         let source = Source::new(&args.source)?;
         let target = Cluster::connect(&args.connection).await?;
         let mut planned = Planned::new(&source, &target, selection);
+        if args.grants {
+            planned.worker.copy_grants()?;
+        }
         let topics = planned.run(args.timeout).await?;
         if source.is_kafka() {
             checked = late_writes::check(&source, &target, &planned.promoted).await;
@@ -216,10 +222,10 @@ impl<'a> Planned<'a> {
 
         // Copy while the source still works. That shortens the outage, and finds faults early.
         if self.stage == Stage::CatchingUp {
+            self.worker.check_access().await?;
             if self.worker.session(&plan, Goal::Snapshot).await.is_some() {
                 retention::check_log_starts(self.source, self.target, &plan.links).await?;
                 let is_kafka = self.source.is_kafka();
-                access::warn(Some(self.source), self.target).await;
                 warn_of_omissions(&self.complete_plan().await?, is_kafka);
                 say(if is_kafka {
                     "[info] the mirrors have caught up; checking that Kafka's producers and \
@@ -290,10 +296,12 @@ impl<'a> Planned<'a> {
     }
 
     /// Succeeds if an earlier run has promoted the source's topics.
-    async fn finish_earlier(&self, plan: &Plan) -> Result<Vec<Promoted>, Failure> {
+    async fn finish_earlier(&mut self, plan: &Plan) -> Result<Vec<Promoted>, Failure> {
         if plan.promoted.is_empty() {
             return Err(no_mirrors());
         }
+        // The first run may have lacked `--grants`.
+        self.worker.update_access().await?;
         confirm(self.target, &plan.promoted).await;
         if let Some(warning) = plan.divergence() {
             say(&warning);

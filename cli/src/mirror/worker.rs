@@ -5,7 +5,7 @@
 //! output is missing. Only a stalled topic is left out, because it could hold up the others for
 //! days. A promotion leaves nothing out.
 
-use super::access;
+use super::access::{self, AccessCopy};
 use super::cluster::Cluster;
 use super::content::{End, GroupState, each};
 use super::copier::{Copier, Slot};
@@ -97,6 +97,8 @@ pub(super) struct Worker<'a> {
     target: &'a Cluster,
     planner: Planner,
     interval: Duration,
+    /// Present with `--grants`.
+    access: Option<AccessCopy<'a>>,
     /// The lines of the last round, which are not printed again.
     printed: BTreeSet<String>,
 }
@@ -113,8 +115,30 @@ impl<'a> Worker<'a> {
             target,
             planner,
             interval,
+            access: None,
             printed: BTreeSet::new(),
         }
+    }
+
+    pub(super) fn copy_grants(&mut self) -> Result<(), Failure> {
+        self.access = Some(AccessCopy::new(self.source)?);
+        Ok(())
+    }
+
+    pub(super) async fn update_access(&mut self) -> Result<(), Failure> {
+        match &mut self.access {
+            Some(access) => access.update(self.target).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Fails if the grants cannot be read although they are to be copied. Warns if they are not.
+    pub(super) async fn check_access(&self) -> Result<(), Failure> {
+        if let Some(copy) = &self.access {
+            return copy.read().await.map(drop);
+        }
+        access::warn(Some(self.source), self.target).await;
+        Ok(())
     }
 
     /// Returns only if the very first requests are rejected, as they are with a wrong token.
@@ -123,8 +147,11 @@ impl<'a> Worker<'a> {
         loop {
             match self.plan().await {
                 Ok(plan) => {
-                    if !has_started {
-                        access::warn(Some(self.source), self.target).await;
+                    if !has_started
+                        && let Err(failure) = self.check_access().await
+                        && failure.is_rejection()
+                    {
+                        return failure;
                     }
                     has_started = true;
                     self.session(&plan, Goal::Forever).await;
@@ -148,6 +175,11 @@ impl<'a> Worker<'a> {
     /// Copies the plan's topics. Returns the ends of the snapshot that reached the goal, or `None` if
     /// the plan is outdated.
     pub(super) async fn session(&mut self, plan: &Plan, goal: Goal) -> Option<Ends> {
+        // The target may have been rebuilt.
+        if let Some(access) = &mut self.access {
+            access.is_current = false;
+        }
+
         let copier = Copier::new(self.source, self.target, plan);
         let mut session = Session {
             plan,
@@ -226,6 +258,11 @@ impl<'a> Worker<'a> {
         };
         self.apply(session, &snapshot).await?;
         session.applied = Some(snapshot.taken);
+
+        // Once clients have moved, the target's grants may be the newer ones.
+        if session.goal != Goal::Forever || session.plan.promoted.is_empty() {
+            self.update_access().await?;
+        }
         Ok(Round::Applied)
     }
 

@@ -3,8 +3,8 @@
 mod hidden;
 
 use super::{
-    await_committed, await_copy, await_problem, call, clusters, command, commit, create, done, get,
-    one_broker, output, publish, run_command,
+    await_committed, await_copy, await_field, await_problem, call, clusters, command, commit,
+    create, done, get, one_broker, output, publish, run_command,
 };
 use pubsub_client::peer_auth::PeerSecret;
 use pubsub_client::ticket;
@@ -169,4 +169,52 @@ async fn a_kafka_source_gets_the_token_from_its_file() {
 
         assert_eq!(promoted["topics"][0]["ends"], json!([3]));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn grants_and_tenants_are_copied_on_request() {
+    let (source, target) = clusters(with_authentication).await;
+    let root = token(Subject::Administrator);
+    show(&source.url(1), &root);
+    show(&target.url(1), &root);
+    let grant = |user: &str, password: &str| {
+        json!({
+            "service_accounts": ["shop/app"], "scram_users": [{"name": user, "password": password}],
+            "topics": ["*"], "allow": ["read"],
+        })
+    };
+    let grants = "/admin/grants?verifiers=true";
+    let with_grants = |mut command: Command, for_source: &str| {
+        command.arg("--grants");
+        with_tokens(command, for_source, &root)
+    };
+    call(&source, "PUT /admin/grants/app", grant("ann", "first")).await;
+    call(&source, "PUT /admin/grants/revoked", grant("bob", "first")).await;
+    call(&source, "PUT /admin/tenants/shop", json!({})).await;
+    create(&source, json!({"name": "shop.t"})).await;
+
+    let run = || run_command(&source, &target, "*");
+    let promote = || command(&source, &target, &["promote"]);
+    let app = token(Subject::ServiceAccount("shop/app".to_owned()));
+    for command in [run(), promote()] {
+        let refused = output(&mut with_grants(command, &app)).await;
+        assert_eq!(refused.status.code(), Some(4), "{refused:?}");
+    }
+
+    let mut worker = with_grants(run(), &root).spawn().unwrap();
+    await_field(&target, "/admin/tenants/shop", "/prefix", json!("shop.")).await;
+    call(&source, "DELETE /admin/grants/revoked", json!(null)).await;
+    await_field(&target, grants, "", get(&source, grants).await.unwrap()).await;
+    worker.kill().await.unwrap();
+
+    call(&source, "PUT /admin/grants/app", grant("ann", "second")).await;
+    call(&target, "PUT /admin/grants/own", grant("eve", "first")).await;
+    publish(&source, "shop.t", 0..3).await;
+    done(&mut with_grants(promote(), &root)).await;
+
+    let copied = get(&target, grants).await.unwrap();
+    assert_eq!(copied["app"], get(&source, grants).await.unwrap()["app"]);
+    assert!(copied["own"].is_object(), "{copied}");
+    show(&target.url(1), &app);
+    assert_eq!(await_copy(&source, &target, "shop.t", 0).await.len(), 3);
 }
