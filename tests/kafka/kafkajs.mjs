@@ -1,5 +1,6 @@
 // kafkajs.mjs BROKERS TOPIC publish CODEC   publishes the lines of standard input; ends well if all are acknowledged
 // kafkajs.mjs BROKERS TOPIC read GROUP      prints what a member of the group gets, until standard input ends
+// kafkajs.mjs BROKERS TOPIC reset GROUP     resets the group to the end, and prints its committed offset
 import { createInterface } from 'node:readline';
 import kafkajs from 'kafkajs';
 
@@ -38,6 +39,13 @@ if (command === 'publish') {
   }
   if (messages.length > 0) await send();
   await producer.disconnect();
+} else if (command === 'reset') {
+  const admin = kafka.admin();
+  await admin.connect();
+  await admin.resetOffsets({ groupId: option, topic });
+  const [{ partitions }] = await admin.fetchOffsets({ groupId: option, topics: [topic] });
+  console.log(partitions[0].offset);
+  await admin.disconnect();
 } else {
   const consumer = kafka.consumer({ groupId: option, maxWaitTimeInMs: 200 });
   await consumer.connect();

@@ -82,6 +82,31 @@ def test_what_comes_by_http_is_read_with_its_key_and_headers(cluster: Cluster) -
     assert (message.key(), message.value(), message.headers()) == (b"k", b'{"n":1}', [("a", b"b")])
 
 
+def purged_topic(cluster: Cluster) -> str:
+    """Return a topic that has only the offsets 3 and 4. The group of the same name is at offset 1."""
+    topic = new_topic(cluster)
+    with Program("librdkafka", cluster, topic, "publish", "none") as publisher:
+        for offset in range(5):
+            publisher.feed(str(offset))
+    with closing(confluent_kafka.Consumer(settings(cluster) | {"group.id": topic})) as consumer:
+        consumer.commit(offsets=[confluent_kafka.TopicPartition(topic, 0, 1)], asynchronous=False)
+    with Client(cluster.urls) as client:
+        client.admin.purge_topic(topic, before_offset=3)
+    return topic
+
+
+def test_a_kafkajs_group_behind_the_log_start_reads_again(cluster: Cluster) -> None:
+    topic = purged_topic(cluster)
+    with Program("kafkajs", cluster, topic, "read", topic) as reader:
+        assert reader.printed(2) == ["3", "4"]
+
+
+def test_a_kafkajs_reset_to_the_end_does_not_rewind_the_group(cluster: Cluster) -> None:
+    topic = purged_topic(cluster)
+    with Program("kafkajs", cluster, topic, "reset", topic) as admin:
+        assert admin.printed(1) == ["-1"]
+
+
 def test_members_of_all_kinds_share_a_group(cluster: Cluster) -> None:
     topic, group = new_topic(cluster, 2 * len(COMMANDS) + 2), f"g-{uuid.uuid4()}"
     sent = 0

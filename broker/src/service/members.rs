@@ -24,8 +24,9 @@ use pubsub_core::group::coordinator::partition_of;
 use pubsub_core::group::kafka::{Annotation, Join, OFFSET_METADATA_BYTES_MAX, Subscriptions};
 use pubsub_core::group::transactions::InTransaction;
 use pubsub_core::group::{GroupError, Reader, requests};
-use pubsub_core::ids::{BrokerId, ConsumerId, GroupId, TopicName};
+use pubsub_core::ids::{BrokerId, ConsumerId, GroupId, TopicName, TopicPartition};
 use pubsub_core::limits::GROUP_SESSION_MS_MAX;
+use pubsub_core::peer::Start;
 use pubsub_core::wire::error::ProblemCode;
 use rebalance::PAUSES;
 use std::time::Duration;
@@ -382,6 +383,11 @@ impl Service {
             });
         }
 
+        if allowed.iter().any(|(_, next)| *next < 0) {
+            self.prepare_negative_offsets(&mut allowed, &mut annotations)
+                .await?;
+        }
+
         let commit = Request::Commit {
             group,
             consumer: ConsumerId::try_from(member.name.as_str()).ok(),
@@ -405,6 +411,34 @@ impl Service {
             *result = committed.map_err(Refused::from);
         }
         Ok(results)
+    }
+
+    /// Puts negative offsets, with which KafkaJS resets a group, into a form that can be stored.
+    ///
+    /// Below the feature level they become the log start. Offset 0 may be out of range, and the log
+    /// end would let retention delete records that the client's policy may still want to read.
+    async fn prepare_negative_offsets(
+        &self,
+        offsets: &mut [(TopicPartition, i64)],
+        annotations: &mut [Annotation],
+    ) -> Result<(), GroupError> {
+        let feature = Feature::NegativeOffsets;
+        if !annotations.is_empty() && self.await_level(feature, coordinator_deadline()).await {
+            for ((_, next), annotation) in offsets.iter().zip(annotations) {
+                annotation.negative_offset = (*next < 0).then_some(*next);
+            }
+            return Ok(());
+        }
+
+        let image = self.current_image().ok_or(GroupError::Unavailable)?;
+        for (at, next) in offsets.iter_mut().filter(|(_, next)| *next < 0) {
+            let topic = Topic::of(&image, at.topic).ok_or(GroupError::Unavailable)?;
+            let start = self
+                .find_offset(&topic, at.partition, Start::Earliest)
+                .await;
+            *next = start.map_err(|_| GroupError::Unavailable)?.cast_signed();
+        }
+        Ok(())
     }
 }
 

@@ -110,10 +110,15 @@ pub struct Annotation {
     /// The leader epoch of the last processed record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader_epoch: Option<i32>,
+    /// The offset that the client committed, if it was negative. Kafka clients get it back, and
+    /// apply their reset policy. For all others, no record is processed. Requires
+    /// `Feature::NegativeOffsets`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub negative_offset: Option<i64>,
 }
 
 impl Annotation {
-    /// Returns whether the annotation has neither metadata nor a leader epoch.
+    /// Returns whether the annotation holds nothing.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }

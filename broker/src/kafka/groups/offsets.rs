@@ -139,7 +139,7 @@ async fn positions(service: &Service, cx: &Context, asked: Wanted, stable: bool)
         of_topic.insert(
             partition.cast_signed(),
             Ok(Committed {
-                next: finished + 1,
+                next: annotation.negative_offset.unwrap_or(finished + 1),
                 annotation,
             }),
         );

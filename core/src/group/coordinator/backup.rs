@@ -22,6 +22,11 @@ impl Groups {
             let Some(name) = name_of(*topic) else {
                 continue;
             };
+            // To a Kafka consumer, a negative offset means the same as none. A backup could only
+            // hold it as offset 0, from which the group would replay the topic.
+            if finished.annotation.negative_offset.is_some() {
+                continue;
+            }
 
             // The leader epoch is not exported, because leader epochs start over in a restored
             // cluster.
@@ -122,7 +127,7 @@ impl Groups {
                 by: saved.consumer_id.clone(),
                 annotation: Annotation {
                     metadata: saved.metadata.clone(),
-                    leader_epoch: None,
+                    ..Annotation::default()
                 },
                 ..Finished::at(saved.committed)
             };

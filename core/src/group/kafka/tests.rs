@@ -125,6 +125,7 @@ impl World {
             annotation: Some(Annotation {
                 metadata: "note".to_owned(),
                 leader_epoch: Some(3),
+                negative_offset: None,
             }),
             transaction: None,
         });
@@ -185,7 +186,8 @@ fn an_annotation_survives_a_failover_and_is_deleted_with_its_offset() {
             1,
             Annotation {
                 metadata: "note".to_owned(),
-                leader_epoch: Some(3)
+                leader_epoch: Some(3),
+                negative_offset: None,
             }
         )]
     );

@@ -9,7 +9,7 @@ use crate::group::kafka::Annotation;
 /// A committed offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Committed {
-    /// The offset of the next record to read.
+    /// The offset of the next record to read. If it is negative, the client's reset policy decides.
     pub next: i64,
     /// The extra data that the client stores with the offset.
     pub annotation: Annotation,
@@ -51,6 +51,7 @@ pub(in crate::kafka) fn read_offsets(
                 annotation: Annotation {
                     metadata,
                     leader_epoch,
+                    negative_offset: None,
                 },
             },
         ))

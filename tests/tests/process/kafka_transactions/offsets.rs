@@ -1,12 +1,18 @@
-//! Tests that a consumer's group membership is checked when it commits offsets in a transaction,
-//! and when it fetches offsets.
+//! Tests which offsets a consumer can commit in a transaction, and that its group membership is
+//! checked when it commits and fetches them.
 
-use super::{CLUSTER, VERSIONS, start};
+use super::{CLUSTER, VERSIONS, settings, start};
 use bytes::Bytes;
 use pubsub_core::kafka::Api;
 use pubsub_core::kafka::codec::Writer;
+use pubsub_tests::cluster::Cluster;
+use pubsub_tests::cluster::shared::alone;
+use pubsub_tests::cluster::topic::Topic;
+use pubsub_tests::http::Http;
 use pubsub_tests::kafka::client::{Client, Target};
-use pubsub_tests::kafka::transactions::{Commit, Version};
+use pubsub_tests::kafka::transactions::{Commit, Transactor, Version};
+use serde_json::json;
+use std::sync::Arc;
 
 const ILLEGAL_GENERATION: i16 = 22;
 const UNKNOWN_MEMBER_ID: i16 = 25;
@@ -167,5 +173,80 @@ async fn a_member_of_the_consumer_protocol_fetches_offsets_only_in_its_current_e
             },
         );
         assert_eq!(fetched.await.unwrap().0, code, "{member:?} in {epoch}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_negative_offset_is_fetched_as_it_was_committed_and_is_not_exported() {
+    let cluster = CLUSTER.get().await;
+    let (name, mut producer) = start(&cluster, Version::Two).await;
+    let is_exported = async || {
+        let first_page = format!("{}/export/progress", cluster.url(1));
+        let mut url = first_page.clone();
+        loop {
+            let page = Http::new().get(&url).await.unwrap().expect(200);
+            if page.to_string().contains(&format!("\"{name}\"")) {
+                return true;
+            }
+            let Some(cursor) = page["next"].as_u64() else {
+                return false;
+            };
+            url = format!("{first_page}?cursor={cursor}");
+        }
+    };
+
+    for next in [5, -1, -2, 0, i64::MIN] {
+        let code = producer.commit_offset(&name, &name, 0, next).await.unwrap();
+        assert_eq!(code, 0);
+        producer.commit().await.unwrap();
+
+        let found = producer.client.offset(&name, &name, 0, true).await;
+        assert_eq!(found.unwrap(), (0, next));
+        assert_eq!(is_exported().await, next >= 0, "{next}");
+
+        // Lag and retention follow this offset.
+        let group = Http::new()
+            .get(&format!("{}/groups/{name}", cluster.url(1)))
+            .await;
+        let group = group.unwrap().expect(200);
+        assert_eq!(group["partitions"][0]["committed"], next.max(0) - 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn below_the_feature_level_a_negative_offset_becomes_the_log_start() {
+    let _alone = alone().await;
+    let cluster = Arc::new(Cluster::ready(settings()).await);
+    let name = Topic::create(&cluster, 1, "purged", "rf=1&owner_id=1&wait=ready")
+        .await
+        .name;
+    let records = json!({"records": vec![json!({"value": 1}); 5]});
+    for (path, body) in [
+        (format!("topics/{name}/publish"), records),
+        (
+            format!("admin/topics/{name}/purge"),
+            json!({"before_offset": 3}),
+        ),
+    ] {
+        let url = format!("{}/{path}", cluster.url(1));
+        Http::new()
+            .post_json(&url, &body)
+            .await
+            .unwrap()
+            .expect(200);
+    }
+
+    // The feature level cannot rise while a voter is down.
+    cluster.kill9(3);
+    cluster.controller_among(&[1, 2]).await;
+    let producer = Transactor::init(cluster.place(1).kafka, &name, Version::Two);
+    let mut producer = producer.await.unwrap();
+    for next in [-2, -1] {
+        let code = producer.commit_offset(&name, &name, 0, next).await.unwrap();
+        assert_eq!(code, 0);
+        producer.commit().await.unwrap();
+
+        let found = producer.client.offset(&name, &name, 0, true).await;
+        assert_eq!(found.unwrap(), (0, 3));
     }
 }
