@@ -46,8 +46,8 @@ use serve::{App, Call, Segments, cluster_id, dots, error, origin};
 use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Instant;
 use tokio::sync::watch;
@@ -55,13 +55,6 @@ use tower::ServiceExt;
 use tower_http::catch_panic::CatchPanicLayer;
 use tower_http::cors::{AllowOrigin, Any, CorsLayer};
 use uuid::Uuid;
-
-/// The properties of all routes, for the middleware.
-static ROUTES: OnceLock<RouteIndex> = OnceLock::new();
-
-fn route_index() -> &'static RouteIndex {
-    ROUTES.get_or_init(|| RouteIndex::new(openapi::all_routes().iter().chain(&ui::routes())))
-}
 
 /// The client API service. Publishes, the most frequent requests, take a fast path that bypasses
 /// the router and its middleware.
@@ -136,7 +129,7 @@ fn published_to(request: &Request) -> Option<String> {
 pub(crate) fn api(service: Service, origins: Origins, max_streams: usize) -> Api {
     // Declaring the routes builds their whole OpenAPI description, so it is done only once.
     let (routes, ui_routes) = (openapi::all_routes(), ui::routes());
-    ROUTES.get_or_init(|| RouteIndex::new(routes.iter().chain(&ui_routes)));
+    let index = RouteIndex::new(routes.iter().chain(&ui_routes));
     let probes: Vec<_> = routes
         .iter()
         .filter(|route| route.properties.is_on_probe_port)
@@ -153,6 +146,7 @@ pub(crate) fn api(service: Service, origins: Origins, max_streams: usize) -> Api
         .with_state(app.clone());
     let stamp = Stamp::new(
         app.id,
+        index,
         cluster,
         app.requests.clone(),
         Some(access),
@@ -233,6 +227,7 @@ fn cors(origins: &[String]) -> CorsLayer {
 #[derive(Clone)]
 struct Stamp {
     broker: HeaderValue,
+    routes: Arc<RouteIndex>,
     cluster: watch::Receiver<Option<ClusterId>>,
     requests: Requests,
     ids: Arc<RequestIds>,
@@ -283,6 +278,7 @@ async fn stamp_answer(State(stamp): State<Stamp>, request: Request, next: Next) 
 impl Stamp {
     fn new(
         id: BrokerId,
+        routes: RouteIndex,
         cluster: watch::Receiver<Option<ClusterId>>,
         requests: Requests,
         access: Option<Access>,
@@ -290,6 +286,7 @@ impl Stamp {
     ) -> Self {
         Self {
             broker: HeaderValue::from(id.0),
+            routes: Arc::new(routes),
             cluster,
             requests,
             ids: Arc::new(RequestIds::new()),
@@ -355,7 +352,7 @@ impl Stamp {
         let path = route.map(|route| route.strip_prefix("/v1").unwrap_or(route));
         let matched = path.map(|path| Matched {
             path,
-            properties: route_index().get(path),
+            properties: self.routes.get(path),
         });
         let cluster = *self.cluster.borrow();
         let allowed = cluster_id::check(request.headers(), cluster)
@@ -469,6 +466,7 @@ mod tests {
         };
         let stamp = Stamp::new(
             BrokerId(7),
+            RouteIndex::new([]),
             watch::channel(None).1,
             Requests::new(),
             None,

@@ -133,12 +133,17 @@ pub(super) fn check(
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::http::route_index;
+    use crate::http::{RouteIndex, openapi, ui};
     use http::HeaderValue;
+
+    fn route_index() -> RouteIndex {
+        RouteIndex::new(openapi::all_routes().iter().chain(&ui::routes()))
+    }
 
     #[test]
     fn a_route_that_nobody_thought_of_is_for_administrators() {
-        let requires = |method, path| route_index().get(path).requires(&method);
+        let routes = route_index();
+        let requires = |method, path| routes.get(path).requires(&method);
         assert_eq!(
             requires(Method::GET, "/admin/something-new"),
             Requires::Administrator
@@ -152,13 +157,15 @@ mod tests {
 
     #[test]
     fn the_fast_path_for_publishes_is_screened_as_the_route_is() {
-        let publish = route_index().get(crate::http::PUBLISH);
+        let routes = route_index();
+        let publish = routes.get(crate::http::PUBLISH);
         assert_eq!(publish.requires(&Method::POST), Requires::Publish);
     }
 
     #[test]
     fn changes_and_logins_are_logged_and_records_are_not() {
-        let is_audited = |method, path| route_index().get(path).is_audited(&method);
+        let routes = route_index();
+        let is_audited = |method, path| routes.get(path).is_audited(&method);
         assert!(is_audited(Method::DELETE, "/admin/topics/{name}"));
         assert!(is_audited(Method::POST, "/session"));
         assert!(!is_audited(Method::GET, "/admin/topics"));
