@@ -354,7 +354,9 @@ impl Ledger {
         own: u64,
     ) -> Result<(), Exceeded> {
         let limit = self.limit(tenant, Quota::Connections).unwrap_or(0);
-        let reserved = limit.div_ceil(CONNECTIONS_PER_RESERVED);
+        // A tiny quota must still admit an end user beside the backend that has issued its token.
+        let spare = limit.saturating_sub(2);
+        let reserved = limit.div_ceil(CONNECTIONS_PER_RESERVED).min(spare);
         self.check_connection(tenant, open_here + own + reserved)
     }
 

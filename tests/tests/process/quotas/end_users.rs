@@ -1,6 +1,8 @@
 //! End users' share of their tenant's connections.
 
 use super::{CLUSTER, get};
+use pubsub_tests::cluster::READY_DEADLINE;
+use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::quotas::Team;
 use pubsub_tests::sse::EventStream;
 use serde_json::json;
@@ -51,4 +53,24 @@ async fn streams_of_end_users_leave_connections_for_each_other_and_for_the_backe
         described["usage"]["connections"] == 2
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_smallest_quotas_admit_an_end_user() {
+    let cluster = CLUSTER.get().await;
+    for quota in 1..=3 {
+        let team = Team::create(&cluster, 1, json!({"connections": quota})).await;
+        let backend = team.with_token(team.token.clone());
+        let page = team.with_token(token(&backend, "ann").await);
+        if quota == 1 {
+            drop(backend);
+        }
+
+        eventually("the end user reads", READY_DEADLINE, async || {
+            let read = get(&page, 1, "/topics/TOPIC/records").await;
+            anyhow::ensure!(read.status == 200, "{quota}: {read}");
+            Ok(())
+        })
+        .await;
+    }
 }
