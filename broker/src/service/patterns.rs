@@ -8,7 +8,7 @@ use crate::service::topics::Topic;
 use pubsub_core::access::{Action, What};
 use pubsub_core::feature::Feature;
 use pubsub_core::group::selectors::{
-    MANAGED_SELECTORS_MAX, Matches, Operation, Outcome, SELECTORS_MAX,
+    MANAGED_SELECTORS_MAX, Matches, Operation, Outcome, RESERVED_PER_PRINCIPAL, SELECTORS_MAX,
 };
 use pubsub_core::group::work::SettingsChange;
 use pubsub_core::group::{Reader, requests};
@@ -41,8 +41,26 @@ impl Service {
 
         let scoped = cx.own_consumer(reader)?;
         let reader = scoped.map_or_else(|| reader.clone(), Reader::Consumer);
-        let request = requests::selector(reader, selector.clone(), Operation::FirstMatches(now));
-        match self.group(request, coordinator_deadline()).await? {
+        let ask = |operation| {
+            let request = requests::selector(reader.clone(), selector.clone(), operation);
+            self.group(request, coordinator_deadline())
+        };
+        let mut outcome = ask(Operation::FirstMatches(now.clone())).await?;
+
+        if outcome == Outcome::TooManySelectors
+            && reader.group().is_some()
+            && let Some(identity) = cx.principal.identity()
+            && self
+                .await_level(Feature::ReservedSelectors, coordinator_deadline())
+                .await
+        {
+            let reserved = Operation::ReservedFirstMatches {
+                principal: identity.to_string(),
+                matches: now,
+            };
+            outcome = ask(reserved).await?;
+        }
+        match outcome {
             Outcome::FirstMatches(first) => Ok(first),
             other => Err(refusal(&other)),
         }
@@ -63,8 +81,9 @@ pub(super) fn refusal(outcome: &Outcome) -> ServiceError {
     }
     let detail = format!(
         "the list of topics cannot be stored, because the group or consumer has too many: reading \
-         stores up to {SELECTORS_MAX}, and settings up to {MANAGED_SELECTORS_MAX}; reuse one of them, \
-         read with from=earliest, or use another group or consumer id"
+         stores up to {SELECTORS_MAX}, in a group up to {RESERVED_PER_PRINCIPAL} more for each principal, \
+         and settings up to {MANAGED_SELECTORS_MAX}; reuse one of them, read with from=earliest, or use \
+         another group or consumer id"
     );
     ServiceError::new(ProblemCode::Conflict, detail)
 }

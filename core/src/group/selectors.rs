@@ -9,12 +9,15 @@ use crate::selector::Selector;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The number of stored selectors at which a group or consumer can add no more by reading. Each can
-/// list a thousand topics.
+/// The number of stored selectors at which a group or consumer can add no more by reading, except
+/// reserved ones. Each can list a thousand topics. Evicting one instead would break W6.
 pub const SELECTORS_MAX: usize = 32;
-/// The same for a change of settings. It is higher, so that a group's readers cannot lock out its
-/// managers. Evicting a reader's selector instead would break W6.
-pub const MANAGED_SELECTORS_MAX: usize = 2 * SELECTORS_MAX;
+/// How many more each principal can add to a group, so that no reader can lock out the others.
+pub const RESERVED_PER_PRINCIPAL: usize = 8;
+/// The number of stored selectors at which reserved ones are refused too.
+pub const READER_SELECTORS_MAX: usize = 3 * SELECTORS_MAX;
+/// The same for a change of settings. It is higher, so that readers cannot lock out managers.
+pub const MANAGED_SELECTORS_MAX: usize = 4 * SELECTORS_MAX;
 
 /// The topics that a selector matches, each with its number of partitions.
 pub type Matches = BTreeMap<TopicId, u32>;
@@ -29,6 +32,9 @@ pub enum Operation {
     Configure(Box<Configure>),
     /// Stores the selector with the topics that match now, unless it is already stored.
     FirstMatches(Matches),
+    /// The same within a principal's [`RESERVED_PER_PRINCIPAL`]. Requires
+    /// `Feature::ReservedSelectors`.
+    ReservedFirstMatches { principal: String, matches: Matches },
 }
 
 /// A worker's request for the jobs of several topics.

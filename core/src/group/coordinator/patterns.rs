@@ -2,6 +2,7 @@
 //! and gives them the selector's default settings.
 
 use super::round::HeldReply;
+use super::selectors::Stored;
 use super::work::{Admitted, QueueId};
 use super::{Action, Groups};
 use crate::Mono;
@@ -44,9 +45,14 @@ impl Groups {
                 let log = &mut self.next.records;
                 log.extend(self.selectors.evict(&self.positions));
                 let stored = self.selectors.store(reader, selector, matches, None, log);
-                Ok(stored.map_or(Outcome::TooManySelectors, |stored| {
-                    Outcome::FirstMatches(stored.first)
-                }))
+                Ok(first_matches(stored))
+            }
+            (Operation::ReservedFirstMatches { principal, matches }, _) => {
+                let log = &mut self.next.records;
+                let stored = self
+                    .selectors
+                    .store_reserved(reader, selector, matches, principal, log);
+                Ok(first_matches(stored))
             }
         };
 
@@ -273,4 +279,10 @@ fn selects(selector: &Selector, name: &TopicName, destinations: &Destinations) -
 fn lacks_default_destination(name: &TopicName) -> bool {
     let name = name.as_str();
     name.len() + DEAD_LETTERS.len() > TOPIC_NAME_BYTES_MAX && !name.ends_with(DEAD_LETTERS)
+}
+
+fn first_matches(stored: Option<Stored>) -> Outcome {
+    stored.map_or(Outcome::TooManySelectors, |it| {
+        Outcome::FirstMatches(it.first)
+    })
 }

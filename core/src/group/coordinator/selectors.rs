@@ -3,7 +3,9 @@
 use crate::group::Reader;
 use crate::group::positions::Positions;
 use crate::group::records::{self, Record};
-use crate::group::selectors::{MANAGED_SELECTORS_MAX, Matches, SELECTORS_MAX};
+use crate::group::selectors::{
+    MANAGED_SELECTORS_MAX, Matches, READER_SELECTORS_MAX, RESERVED_PER_PRINCIPAL, SELECTORS_MAX,
+};
 use crate::group::work::SettingsChange;
 use crate::ids::GroupId;
 use crate::selector::Selector;
@@ -35,6 +37,9 @@ pub(super) struct Stored {
     defaults: SettingsChange,
     /// Orders a reader's selectors by when they were stored.
     number: usize,
+    /// The principal whose reserve the selector counts against.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    principal: Option<String>,
 }
 
 impl Stored {
@@ -81,6 +86,7 @@ impl Selectors {
                     first: matches,
                     defaults: SettingsChange::default(),
                     number: own.map_or(0, BTreeMap::len),
+                    principal: None,
                 };
                 let limit = match change {
                     Some(_) => MANAGED_SELECTORS_MAX,
@@ -94,6 +100,38 @@ impl Selectors {
         };
         stored.defaults = stored.defaults.then(change.unwrap_or_default());
 
+        log.push(records::of_selector(reader, selector, Some(&stored)));
+        self.replay(reader.clone(), selector.clone(), Some(stored.clone()));
+        Some(stored)
+    }
+
+    /// Like [`Self::store`] without a change, but counts a new selector against the reserve of
+    /// `principal`.
+    pub(super) fn store_reserved(
+        &mut self,
+        reader: &Reader,
+        selector: &Selector,
+        matches: Matches,
+        principal: String,
+        log: &mut Vec<Record>,
+    ) -> Option<Stored> {
+        if let Some(stored) = self.store(reader, selector, matches.clone(), None, log) {
+            return Some(stored);
+        }
+
+        let own = self.by_reader.get(reader)?;
+        let principal = Some(principal);
+        let used = own.values().filter(|it| it.principal == principal).count();
+        if used >= RESERVED_PER_PRINCIPAL || own.len() >= READER_SELECTORS_MAX {
+            return None;
+        }
+
+        let stored = Stored {
+            first: matches,
+            defaults: SettingsChange::default(),
+            number: own.len(),
+            principal,
+        };
         log.push(records::of_selector(reader, selector, Some(&stored)));
         self.replay(reader.clone(), selector.clone(), Some(stored.clone()));
         Some(stored)

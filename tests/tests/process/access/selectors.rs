@@ -1,7 +1,9 @@
 //! Tests that a worker's pattern reaches only what its grants cover.
 
 use super::{CLUSTER, administrator, ask_at, create, granted, root_json};
-use pubsub_core::group::selectors::{MANAGED_SELECTORS_MAX, SELECTORS_MAX};
+use pubsub_core::group::selectors::{
+    MANAGED_SELECTORS_MAX, READER_SELECTORS_MAX, RESERVED_PER_PRINCIPAL, SELECTORS_MAX,
+};
 use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -48,16 +50,25 @@ async fn a_pattern_gives_a_worker_no_access_beyond_its_grants() {
 async fn the_readers_of_a_group_cannot_use_up_its_selectors() {
     let cluster = CLUSTER.get().await;
     let rights = json!({"groups": ["crowded"], "allow": ["read"]});
-    let token = granted(&cluster, "crowded", rights).await;
-    let poll = async |number: usize| {
+    let poll = async |token: &str, number: usize| {
         let reader = "group_id=crowded&consumer_id=a&from=latest&timeout_ms=0";
         let operation = format!("GET /poll?topics=crowded{number}.*&{reader}");
-        ask_at(&cluster, 1, Some(&token), &operation, None).await
+        ask_at(&cluster, 1, Some(token), &operation, None).await
     };
-    for number in 0..SELECTORS_MAX {
-        poll(number).await.expect(200);
+
+    // Each reader stores as many as it can, and the next one still gets its reserve.
+    let mut stored = 0;
+    while stored < READER_SELECTORS_MAX {
+        let token = granted(&cluster, &format!("crowded{stored}"), rights.clone()).await;
+        let end = stored.max(SELECTORS_MAX) + RESERVED_PER_PRINCIPAL;
+        for number in stored..end {
+            poll(&token, number).await.expect(200);
+        }
+        poll(&token, end).await.expect_problem(409, "CONFLICT");
+        stored = end;
     }
-    poll(SELECTORS_MAX).await.expect_problem(409, "CONFLICT");
+    let token = granted(&cluster, "crowded", rights).await;
+    poll(&token, stored).await.expect_problem(409, "CONFLICT");
 
     let root = administrator();
     let configure = async |number: usize| {
@@ -65,9 +76,9 @@ async fn the_readers_of_a_group_cannot_use_up_its_selectors() {
         let operation = "PATCH /groups/crowded";
         ask_at(&cluster, 1, Some(&root), operation, Some(&body)).await
     };
-    for number in SELECTORS_MAX..MANAGED_SELECTORS_MAX {
+    for number in stored..MANAGED_SELECTORS_MAX {
         configure(number).await.expect(200);
     }
     configure(MANAGED_SELECTORS_MAX).await.expect(409);
-    poll(SELECTORS_MAX).await.expect(200);
+    poll(&token, stored).await.expect(200);
 }
