@@ -71,6 +71,7 @@ use crate::ids::{
     At, BrokerId, ClusterId, ControllerEpoch, LeaderEpoch, RunId, StorageId, TopicId, TopicName,
     Voter,
 };
+use crate::mirror::Inherited;
 use crate::mirror::wire::ModeChange;
 use crate::peer::messages::{AlterIsr, Message, Pause};
 use crate::peer::notice::Decline;
@@ -373,6 +374,8 @@ pub enum Command {
         new_id: TopicId,
         /// The time of the request, in milliseconds since 1970.
         now_ms: i64,
+        /// What the mirror has of its source, if the change promotes it.
+        inherited: Option<Inherited>,
     },
     /// Records that a scheduled backup has succeeded. No topic is affected, so `Outcome::topic` is
     /// the nil UUID.

@@ -10,7 +10,7 @@ pub mod described;
 pub mod unread;
 pub mod wire;
 
-use crate::ids::Offset;
+use crate::ids::{Offset, TopicId};
 use serde::{Deserialize, Serialize};
 
 /// The maximum length of the problem that a worker reports, in bytes. It is stored in the image.
@@ -68,6 +68,23 @@ pub struct Origin {
     pub topic_id: String,
 }
 
+impl Origin {
+    /// Returns the topic's id, unless the cluster is Kafka, whose own id is no UUID.
+    pub fn pubsub_topic(&self) -> Option<TopicId> {
+        self.cluster_id.parse::<uuid::Uuid>().ok()?;
+        self.topic_id.parse().ok().map(TopicId)
+    }
+}
+
+/// The part of a promoted mirror's logs that its source has too. A reader's position in the source
+/// is valid up to there. Later offsets belong to different records in the two topics.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Inherited {
+    pub source: TopicId,
+    /// Each partition's end at the promotion, or 0 if it was unavailable.
+    pub ends: Vec<Offset>,
+}
+
 /// The frozen topic that a planned promotion copied completely. As long as it keeps this
 /// generation, its log is a prefix of the promoted topic's, and it can become the mirror.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,6 +125,9 @@ pub struct Mirroring {
     /// frozen, so it is no predecessor, and may get records that this topic lacks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copied_ends: Vec<Offset>,
+    /// Set by a promotion. Requires `Feature::InheritedPositions`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inherited: Option<Box<Inherited>>,
     /// When a frozen topic was frozen, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub frozen_ms: Option<i64>,
@@ -146,7 +166,11 @@ impl Mirroring {
     pub fn bytes(&self) -> usize {
         let problem = self.following.as_ref().and_then(|it| it.problem.as_ref());
         let fixed = if self.is_unused() { 0 } else { 500 };
-        fixed + problem.map_or(0, String::len) + 12 * self.copied_ends.len()
+        let inherited = self
+            .inherited
+            .as_ref()
+            .map_or(0, |it| 80 + 12 * it.ends.len());
+        fixed + problem.map_or(0, String::len) + 12 * self.copied_ends.len() + inherited
     }
 
     /// Returns the state as the API shows it at the time `now_ms`.

@@ -18,6 +18,7 @@ use crate::dedup::KeyHash;
 use crate::delay::listing::DelayedQuery;
 use crate::ids::{At, BrokerId, LeaderEpoch, Offset, TopicId, TopicName, TopicPartition};
 use crate::isolation::{Aborted, Isolation};
+use crate::mirror::Inherited;
 use crate::mirror::wire::{Extension, ModeChange};
 use crate::partition::ReplicaView;
 use crate::record::timestamps::TimeQuery;
@@ -320,6 +321,8 @@ pub enum Change {
         change: Box<ModeChange>,
         new_id: TopicId,
         now_ms: i64,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        inherited: Option<Inherited>,
     },
     /// Records that a scheduled backup succeeded at this time, in milliseconds since the Unix
     /// epoch.

@@ -6,6 +6,7 @@
 
 use crate::ids::{Offset, TopicId};
 use crate::limits::SELECTED_PARTITIONS_MAX;
+use crate::mirror::Inherited;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -71,6 +72,20 @@ impl Position {
             offsets.resize(index + 1, None);
         }
         offsets[index] = next;
+    }
+
+    /// Moves the offsets in the source of the promoted mirror `topic` to `topic`, unless the reader
+    /// has begun to read that itself.
+    pub fn inherit(&mut self, topic: TopicId, inherited: &Inherited) {
+        let Some(offsets) = self.topics.remove(&short_id(inherited.source)) else {
+            return;
+        };
+
+        let pairs = offsets.into_iter().zip(&inherited.ends);
+        let offsets = pairs.map(|(next, end)| Some(next?.min(*end))).collect();
+        self.topics.entry(short_id(topic)).or_insert(offsets);
+        // The version was that of the other cluster's metadata.
+        self.version = 0;
     }
 
     /// Drops the topics that are not among those `selected` in the metadata of this `version`.

@@ -3,6 +3,7 @@
 
 pub(crate) mod export;
 pub(crate) mod import;
+mod inherited;
 pub(crate) mod settle;
 pub(crate) mod state;
 
@@ -103,12 +104,14 @@ pub(crate) async fn change_modes(
     deadline: Instant,
 ) -> ServiceResult<ModesChanged> {
     admit_change(service, cx, request.changes.len()).await?;
+    let inherited = inherited::prepare(service, &request.changes).await?;
 
     let now_ms = crate::clock::trusted_ms();
     let changes: Vec<_> = request
         .changes
         .into_iter()
         .map(|change| Change::Mirror {
+            inherited: inherited.get(&change.topic).cloned(),
             change: Box::new(change),
             new_id: TopicId(uuid::Uuid::new_v4()),
             now_ms,

@@ -8,6 +8,7 @@ use pubsub_core::access::{Action, What};
 use pubsub_core::control::image::Image;
 use pubsub_core::group::Reader;
 use pubsub_core::limits::SELECTED_PARTITIONS_MAX;
+use pubsub_core::position::Position;
 use pubsub_core::selector::Selector;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -28,6 +29,15 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
+    /// Translates what a reader's position says about the sources of promoted mirrors.
+    pub(super) fn inherit(&self, position: &mut Position) {
+        for topic in &self.topics {
+            if let Some(inherited) = &topic.entry.mirroring.inherited {
+                position.inherit(topic.id, inherited);
+            }
+        }
+    }
+
     /// Checks that `reader` may join all of these topics.
     ///
     /// # Errors

@@ -7,8 +7,8 @@ use crate::feature::Feature;
 use crate::ids::{Offset, TopicId, TopicName, TopicPartition};
 use crate::mirror::wire::{Action, Follow, ModeChange, Report, TopicSettings};
 use crate::mirror::{
-    Following, Mirroring, Mode, Origin, PROBLEM_BYTES_MAX, Predecessor, RESERVED_GENERATION,
-    promotion_stamp,
+    Following, Inherited, Mirroring, Mode, Origin, PROBLEM_BYTES_MAX, Predecessor,
+    RESERVED_GENERATION, promotion_stamp,
 };
 use crate::wire::admin::TopicPatch;
 use std::sync::Arc;
@@ -40,6 +40,7 @@ pub(super) fn change(
     change: &ModeChange,
     new_id: TopicId,
     now_ms: i64,
+    inherited: Option<&Inherited>,
 ) -> Result<Change, Refusal> {
     if !image.has(Feature::Mirroring) {
         let detail =
@@ -99,7 +100,14 @@ pub(super) fn change(
             generation,
             source_generation,
             copied_ends,
-        } => promote(entry, *generation, *source_generation, copied_ends)?,
+        } => {
+            let mut promoted = promote(entry, *generation, *source_generation, copied_ends)?;
+            // The ends of a repeated promotion may include records that the source never had.
+            if entry.mirroring.mode == Mode::Mirror && image.has(Feature::InheritedPositions) {
+                promoted.inherited = inherited.cloned().map(Box::new);
+            }
+            promoted
+        }
     };
 
     ops.extend(store(topic, entry, mirroring));
@@ -235,6 +243,7 @@ fn new_mirror(follow: &Follow, frozen_ms: Option<i64>, now_ms: i64) -> Mirroring
         generation: follow.generation,
         predecessor: None,
         copied_ends: Vec::new(),
+        inherited: None,
         frozen_ms: None,
         following: Some(Box::new(following)),
     }

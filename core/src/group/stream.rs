@@ -17,6 +17,7 @@
 
 use super::Held;
 use crate::ids::{Offset, TopicId};
+use crate::mirror::Inherited;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
@@ -116,6 +117,19 @@ impl EventId {
             mark,
             partitions,
         })
+    }
+
+    /// If the id belongs to the source of the promoted mirror `topic`, makes it an id of `topic`.
+    pub fn inherit(&mut self, topic: TopicId, inherited: &Inherited) {
+        if self.mark != Some(mark_of(inherited.source)) {
+            return;
+        }
+
+        self.mark = Some(mark_of(topic));
+        for (partition, last) in &mut self.places {
+            let end = inherited.ends.get(*partition as usize);
+            *last = before(end.copied().unwrap_or(0)).min(*last);
+        }
     }
 
     /// Returns the partition count of `topic` when the client started streaming, if the id includes

@@ -12,6 +12,7 @@ mod retention;
 mod rollbacks;
 mod stale;
 mod stalls;
+mod streams;
 
 use anyhow::ensure;
 use pubsub_tests::cluster::await_condition::eventually;

@@ -68,10 +68,12 @@ pub(super) async fn command(
             change,
             new_id,
             now_ms,
+            inherited,
         } => Command::Mirror {
             change,
             new_id,
             now_ms,
+            inherited,
         },
         Change::RecordBackup(at_ms) => Command::RecordBackup { at_ms },
         Change::SetAccountKeys(keys) => Command::SetAccountKeys { keys },

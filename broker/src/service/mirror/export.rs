@@ -201,7 +201,7 @@ async fn reserve(
     reserved.ok_or_else(no_memory)
 }
 
-async fn read_at(
+pub(super) async fn read_at(
     service: &Service,
     leader: BrokerId,
     positions: Vec<(TopicPartition, Offset)>,

@@ -93,6 +93,7 @@ impl SelectedPoll<'_> {
             }
             let selection = service.select_topics(cx, &wanted.selector).await?;
             let selection = selection.joinable_by(&wanted.who.reader)?;
+            selection.inherit(&mut position);
             let (topics, version) = (selection.topics, selection.version);
             let mut assignment = reader
                 .assign(&topics, version, &mut position, is_first)

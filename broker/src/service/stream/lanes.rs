@@ -111,7 +111,11 @@ impl From<Lane> for Lanes {
 }
 
 impl Lanes {
-    pub(super) fn of_topic(topic: Topic, id: Option<EventId>, wanted: &StreamOptions) -> Self {
+    pub(super) fn of_topic(topic: Topic, mut id: Option<EventId>, wanted: &StreamOptions) -> Self {
+        if let (Some(id), Some(inherited)) = (&mut id, &topic.entry.mirroring.inherited) {
+            id.inherit(topic.id, inherited);
+        }
+
         let counted = id.as_ref().and_then(|id| id.partitions_of(topic.id));
         let mut resumed = id
             .map(|id| id.places_in(topic.id, topic.partitions()))
@@ -180,6 +184,7 @@ impl Lanes {
         let Some(selected) = &mut self.selected else {
             return Ok(());
         };
+        selection.inherit(&mut selected.resumed);
         let Selection { topics, version } = selection;
 
         let partitions: usize = topics.iter().map(|it| it.entry.partitions.len()).sum();

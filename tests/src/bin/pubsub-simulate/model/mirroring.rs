@@ -5,7 +5,6 @@ use super::caller::until;
 use super::operation::{Action, Ending, Operation, Protocol, Verdict};
 use super::record::{Headers, Key, Payload, Sample};
 use super::run::{Run, TOPICS};
-use super::subscriptions::Followers;
 use super::transactions::Transaction;
 use anyhow::{Context, Result, ensure};
 use pubsub_tests::kafka::transactions::Version;
@@ -71,6 +70,7 @@ pub(super) fn script() -> Vec<Operation> {
         (1, publish(http)),
         (1, commit(http, 0)),
         (0, Action::AwaitMirror),
+        (0, Action::FollowSelector),
         // The mirror must take back what it has copied.
         (0, commit(kafka, 0)),
         (0, reset(false)),
@@ -198,10 +198,9 @@ impl Run {
         self.worker = None;
         self.granted.clear();
 
-        // Producers, receipts and stream positions are valid only in their own cluster.
+        // Producers and receipts are valid only in their own cluster.
         self.transaction = Transaction::default();
         self.receipts.clear();
-        self.followers = Followers::default();
         for topic in self.existing_topics() {
             self.topics[topic].keyed.clear();
             for queue in &mut self.topics[topic].queues {
@@ -227,6 +226,9 @@ impl Run {
         // New records must continue at the offsets where the source ended.
         self.read_all().await.context("before the first publish")?;
         self.publish_keyed(0, Sample(Key::None, Payload::Text, Headers::None), false, 0)
-            .await
+            .await?;
+
+        // The readers of the pattern resume with their positions in the source.
+        self.follow_selector().await
     }
 }
