@@ -60,9 +60,10 @@ use pubsub_core::feature::Feature;
 use pubsub_core::ids::{BrokerId, ClusterId};
 use std::collections::BTreeMap;
 use std::ops::Deref;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 /// The handle through which all broker operations are called. A process has exactly one service,
 /// and cloning the handle is cheap.
@@ -87,6 +88,8 @@ pub(crate) struct ServiceState {
     quotas: quotas::Quotas,
     /// How much each end user has scanned.
     scans: end_users::scans::Scans,
+    /// Until when a request for an end user's token waits for [`Feature::EncryptedIssuers`].
+    issuers_wait_until: OnceLock<Instant>,
     /// The pages of progress that running backups have not requested yet.
     progress_pages: backup::progress::KeptPages,
     /// Summarizes this broker's groups for the console.
@@ -122,6 +125,7 @@ impl Service {
             fetch_sessions: fetch::session_pool::SessionPool::new(),
             quotas: quotas::Quotas::default(),
             scans: end_users::scans::Scans::default(),
+            issuers_wait_until: OnceLock::new(),
             progress_pages: backup::progress::KeptPages::default(),
             group_reporter,
             memory,

@@ -84,8 +84,9 @@ impl PeerSecret {
     }
 
     /// Derives a 32-byte seed for one purpose from each accepted secret, starting with the primary
-    /// one.
-    pub(crate) fn seeds(&self, purpose: &str) -> Vec<[u8; 32]> {
+    /// one. Only the cluster's own processes use this.
+    #[doc(hidden)]
+    pub fn seeds(&self, purpose: &str) -> Vec<[u8; 32]> {
         let seed = |key: &Hmac<Sha256>| fed(key, purpose, "", b"").finalize().into_bytes().into();
         std::iter::once(&self.keyed)
             .chain(self.other.as_deref())

@@ -2,11 +2,15 @@
 //! topic. Brokers store nothing about it: the token names its issuer, whose credential and grants
 //! are checked whenever it is used.
 
+mod issuer;
+
 use super::{Access, Denied, Principal, Via, jwt};
 use crate::clock::wall_ms;
 use crate::net::connection::Loan;
+use pubsub_client::peer_auth::PeerSecret;
 use pubsub_client::ticket::{Claims, Kind, TICKET_LIFE_MAX};
 use pubsub_core::access::{Action, TOKEN_BYTES_MAX, What};
+use pubsub_core::feature::Feature;
 use pubsub_core::filter::Filter;
 use pubsub_core::ids::{ClusterId, TopicId, TopicName};
 use pubsub_core::wire::tokens::EndUserToken;
@@ -42,6 +46,16 @@ struct Contents {
     expires_ms: i64,
     /// `None` if the issuer was not authenticated, which only the modes `off` and `warn` allow.
     issuer: Option<Claims>,
+}
+
+impl Contents {
+    fn read(secret: &PeerSecret, token: &str) -> Option<Self> {
+        let mut contents: Self = Kind::END_USER.read(secret, token)?;
+        if let Some(claims) = contents.issuer {
+            contents.issuer = Some(issuer::decrypt(secret, claims)?);
+        }
+        Some(contents)
+    }
 }
 
 /// The holder of a verified token, for the duration of one request or stream.
@@ -210,7 +224,11 @@ impl Access {
     ) -> Option<EndUserToken> {
         let secret = self.0.secret.as_ref()?;
         let now_ms = wall_ms();
-        let issuer = issuer.as_issuer();
+        let mut issuer = issuer.as_issuer();
+        let image = self.0.images.borrow().clone();
+        if image.is_some_and(|image| image.has(Feature::EncryptedIssuers)) {
+            issuer = issuer.map(|claims| issuer::encrypt(secret, claims));
+        }
         let issuer_ends = issuer.as_ref().map_or(i64::MAX, |it| it.expires_ms);
         let expires_ms = now_ms.saturating_add_unsigned(ttl_ms).min(issuer_ends);
 
@@ -273,7 +291,7 @@ impl Access {
         let secret = self.0.secret.as_ref();
         secret
             .filter(|_| token.len() <= TOKEN_BYTES_MAX)
-            .and_then(|secret| Kind::END_USER.read::<Contents>(secret, token))
+            .and_then(|secret| Contents::read(secret, token))
             .filter(|Contents { scope, .. }| {
                 // A filter without keys would match every record.
                 let has_keys = !scope.keys.is_empty() || !scope.key_prefixes.is_empty();
@@ -288,7 +306,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::auth::{AccessConfig, AccessMode};
-    use pubsub_client::peer_auth::PeerSecret;
+    use pubsub_core::access::Identity;
     use pubsub_core::control::image::Image;
     use pubsub_core::ids::ControllerEpoch;
     use tokio::sync::watch;
@@ -364,5 +382,15 @@ mod tests {
         assert!(is_valid(secret(NEW).accepting(OLD).unwrap(), 1));
         assert!(!is_valid(secret(NEW), 1));
         assert!(!is_valid(secret(OLD), 7));
+    }
+
+    #[test]
+    fn an_encrypted_issuer_survives_a_rotation_of_the_secret() {
+        let claims = Claims::new(Identity::Token("ab".repeat(32)), TICKET_LIFE_MAX);
+        let encrypted = issuer::encrypt(&secret(OLD), claims.clone());
+        let both = secret(NEW).accepting(OLD).unwrap();
+
+        assert_eq!(issuer::decrypt(&both, encrypted.clone()), Some(claims));
+        assert_eq!(issuer::decrypt(&secret(NEW), encrypted), None);
     }
 }

@@ -6,12 +6,15 @@ use crate::auth::{Denied, Principal, Scope};
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
+use crate::service::levels::LEVEL_WAIT;
+use pubsub_core::access::Identity;
 use pubsub_core::feature::Feature;
 use pubsub_core::filter::{Filter, TERMS_MAX};
 use pubsub_core::ids::TopicId;
 use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::tokens::{EndUserToken, TokenRequest};
 use std::sync::Arc;
+use tokio::time::Instant;
 
 const TTL_MS_DEFAULT: u64 = 15 * 60_000;
 const TTL_MS_MAX: u64 = 12 * 3_600_000;
@@ -44,6 +47,14 @@ impl Service {
                 ProblemCode::Unsupported,
                 "the cluster does not support tokens for end users yet: all brokers must be upgraded",
             ));
+        }
+
+        if matches!(cx.principal.identity(), Some(Identity::Token(_))) {
+            // Only the first requests wait, because after an upgrade the level takes ten minutes.
+            let until = self
+                .issuers_wait_until
+                .get_or_init(|| Instant::now() + LEVEL_WAIT);
+            self.await_level(Feature::EncryptedIssuers, *until).await;
         }
 
         let scope = Scope {

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 /// How long a request waits for the cluster to raise its feature level, when the request is the
 /// first to need that level.
-const LEVEL_WAIT: Duration = Duration::from_secs(2);
+pub(super) const LEVEL_WAIT: Duration = Duration::from_secs(2);
 
 impl Service {
     /// Asks the cluster to raise its feature level so that `feature` is enabled, and waits briefly

@@ -10,6 +10,7 @@ use pubsub_tests::cluster::{Cluster, SECRET, Settings};
 use pubsub_tests::http::{Answer, Content, Http};
 use pubsub_tests::sse::EventStream;
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 use std::time::Duration;
 
 const WAIT: Duration = Duration::from_secs(30);
@@ -50,6 +51,23 @@ async fn issue(cluster: &Cluster, issuer: Option<&str>, topic: &str, body: &Valu
 
 async fn get(cluster: &Cluster, token: &str, path: &str) -> Answer {
     ask_at(cluster, 1, Some(token), &format!("GET {path}"), None).await
+}
+
+/// Lets only this static token read `inbox.static`, and returns its hash.
+async fn grant_static(cluster: &Cluster, token: &str) -> String {
+    let digest = Sha256::digest(token);
+    let hash: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+    let grant =
+        json!({"tokens": [{"sha256": hash}], "topics": ["inbox.static"], "allow": ["read"]});
+    let put = "PUT /admin/grants/inbox-static";
+    ask_at(cluster, 1, Some(&administrator()), put, Some(&grant))
+        .await
+        .expect(200);
+    hash
+}
+
+fn contents(token: &str) -> Value {
+    ticket::Kind::END_USER.read(&secret(SECRET), token).unwrap()
 }
 
 fn values(answer: Answer) -> Vec<Value> {
@@ -189,6 +207,52 @@ async fn a_token_ends_with_the_grant_behind_it() {
     let refused = get(&cluster, &token, "/topics/inbox.revoked/records").await;
     assert!(!refused.text().contains("inbox-backend"), "{refused}");
     refused.expect_problem(403, "FORBIDDEN");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_hides_the_hash_of_its_issuer_and_ends_with_it() {
+    let cluster = CLUSTER.get().await;
+    inbox(&cluster, "inbox.static").await;
+    let hash = grant_static(&cluster, "pst_backend").await;
+
+    let token = issue(&cluster, Some("pst_backend"), "inbox.static", &for_ann()).await;
+    assert!(!contents(&token).to_string().contains(&hash[..8]));
+    let path = "/topics/inbox.static/records";
+    get(&cluster, &token, path).await.expect(200);
+
+    grant_static(&cluster, "pst_another").await;
+    get(&cluster, &token, path).await.expect(401);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn below_the_feature_level_a_token_has_the_released_form_which_stays_valid() {
+    let _alone = alone().await;
+    let cluster = Cluster::ready(settings()).await;
+    inbox(&cluster, "inbox.static").await;
+    let hash = grant_static(&cluster, "pst_backend").await;
+    let next_token =
+        async || issue(&cluster, Some("pst_backend"), "inbox.static", &for_ann()).await;
+    let is_plain = |token: &str| contents(token)["issuer"]["subject"] == json!({"token": hash});
+
+    // The feature level cannot rise without the other voters.
+    cluster.kill9(2);
+    cluster.kill9(3);
+    let early = next_token().await;
+    assert!(is_plain(&early));
+
+    cluster.restart(2);
+    cluster.restart(3);
+    eventually(
+        "the level has risen, and the token reads",
+        WAIT,
+        async || {
+            anyhow::ensure!(!is_plain(&next_token().await));
+            let read = get(&cluster, &early, "/topics/inbox.static/records").await;
+            anyhow::ensure!(read.status == 200, "{read}");
+            Ok(())
+        },
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
