@@ -40,6 +40,8 @@ struct Cluster {
     disks: BTreeMap<BrokerId, Hard>,
     queue: BTreeMap<(Mono, u64), (BrokerId, Input)>,
     cut: BTreeSet<(BrokerId, BrokerId)>,
+    /// A broker whose ACCEPT messages are lost, as on links that drop large packets.
+    loses_proposals: Option<BrokerId>,
     sequence: u64,
     replies: BTreeMap<Ticket, Result<Outcome, Refusal>>,
     faults: Option<Faults>,
@@ -81,6 +83,7 @@ impl Cluster {
             disks: BTreeMap::new(),
             queue: BTreeMap::new(),
             cut: BTreeSet::new(),
+            loses_proposals: None,
             sequence: 0,
             replies: BTreeMap::new(),
             faults: None,
@@ -247,6 +250,9 @@ impl Cluster {
                 from,
                 "two controllers in {epoch} (E1)"
             );
+            if self.loses_proposals == Some(from) {
+                return;
+            }
         }
         if self.cut.contains(&(from, to)) {
             return;

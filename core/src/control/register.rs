@@ -141,6 +141,7 @@ impl Control {
         };
         let voters: Vec<_> = image.voters.keys().copied().collect();
         leading.inflight = Some(Proposal {
+            proposed_at: now,
             image: image.clone(),
             base,
             ops,

@@ -30,6 +30,14 @@ impl Leading {
         }
     }
 
+    /// Returns whether a proposal is overdue, although another voter responds and could lead.
+    fn is_stuck(&self, now: Mono, timing: &Timing) -> bool {
+        let proposal = self.inflight.as_ref();
+        let is_overdue = proposal.is_some_and(|it| now >= it.proposed_at + timing.session);
+        let could_lead = |it: &Session| it.can_lead && it.heard.is_some() && it.alive(now, timing);
+        is_overdue && self.sessions.values().any(could_lead)
+    }
+
     pub(super) fn refused(&mut self, now: Mono, peer: BrokerId, timing: &Timing) {
         let Some(session) = self.sessions.get_mut(&peer) else {
             return;
@@ -56,6 +64,7 @@ impl Control {
 
     pub(super) fn tick_leading(&mut self, now: Mono) {
         let classic = self.config.rules.without(Weakening::NoMajority);
+        let is_fit = self.is_fit();
         let Role::Leading(leading) = &mut self.election.role else {
             return;
         };
@@ -79,6 +88,15 @@ impl Control {
             let wait = self.election_wait();
             return self.withdraw(now, wait);
         }
+
+        // A handover needs a commit first. If heartbeats arrive and images do not, the heartbeats
+        // would keep the others from ever electing a successor.
+        if !is_fit && leading.is_stuck(now, &self.timing) {
+            self.resign("its proposal is not committed in time");
+            let wait = self.election_wait();
+            return self.withdraw(now, wait);
+        }
+
         if now >= leading.next_heartbeat {
             leading.next_heartbeat = now + self.timing.heartbeat;
             self.resend_accepts();

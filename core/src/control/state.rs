@@ -211,6 +211,7 @@ pub(super) struct Leading {
 /// An image that the controller has proposed to the voters, and that is not committed yet.
 #[derive(Debug)]
 pub(super) struct Proposal {
+    pub(super) proposed_at: Mono,
     pub(super) image: Arc<Image>,
     pub(super) base: At,
     pub(super) ops: Vec<Op>,

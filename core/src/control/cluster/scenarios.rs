@@ -552,3 +552,23 @@ fn deleted_topics_are_forgotten_once_every_broker_has_obeyed_and_not_before() {
     let named = |id| cluster.image(id).topics.named(&names[0]).is_some();
     assert!((1..=3).all(named), "changes go on as deltas");
 }
+
+#[test]
+fn a_controller_whose_heartbeats_arrive_without_its_proposals_is_replaced() {
+    let mut cluster = Cluster::ready(&[1, 2, 3]);
+    assert_eq!(cluster.controller(), Some(b(3)));
+    cluster.loses_proposals = Some(b(3));
+    cluster.give(b(3), Input::Need { level: 2 });
+    cluster.run(1_000);
+
+    let health = crate::health::assessment::Assessment {
+        links_down: [(b(1), 1), (b(2), 1), (b(3), 2)].into(),
+        ..Default::default()
+    };
+    for id in 1..=3 {
+        cluster.give(b(id), Input::Health(health.clone()));
+    }
+
+    cluster.until(5_000, |cluster| cluster.controller() == Some(b(2)));
+    cluster.until(5_000, |cluster| cluster.image(1).feature_level == 2);
+}
