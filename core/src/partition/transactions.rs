@@ -194,6 +194,8 @@ impl Replicas {
         let Some(replica) = self.replicas.get_mut(&partition) else {
             return;
         };
+        // The log may have started over since, and be about to get those records back.
+        let end = end.min(replica.log.synced_end);
         if let Some(state) = &mut replica.log.producers.transactions.0 {
             state.known.aborted.forget_below(end);
             self.changed_views.insert(partition);
