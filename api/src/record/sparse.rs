@@ -157,7 +157,10 @@ impl Batch {
         };
         let first = before.filter(joins).unwrap_or(self);
         let newest = first.max_timestamp_ms().max(self.max_timestamp_ms());
-        first.as_gap(first.base_offset()..self.end_offset(), newest)
+
+        // A mirror relies on a gap not beginning after any of its records, even if a clock went back.
+        let oldest = std::cmp::min_by_key(first, self, |batch| batch.base_timestamp_ms());
+        oldest.as_gap(first.base_offset()..self.end_offset(), newest)
     }
 
     /// Returns the part of this gap from `offset` to the end. This batch must be a gap, that is, a
@@ -319,6 +322,8 @@ mod tests {
         );
         assert_eq!(Batch::decode(both.bytes().clone()).unwrap(), both);
         assert!(both.is_gap() && both.dense().unwrap().is_empty());
+        let earlier = batch(10).placed(10, LeaderEpoch(1), 3);
+        assert_eq!(earlier.gap_after(Some(&first)).base_timestamp_ms(), 3);
         let rest = both.gap_from(7);
         assert_eq!((rest.base_offset(), rest.end_offset()), (7, 20));
         for other in [place(10, 2), place(11, 1)] {
