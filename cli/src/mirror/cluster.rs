@@ -465,6 +465,8 @@ fn page(head: Exported, mut body: Bytes, was_retried: bool) -> Outcome<Page> {
         log_start: head.log_start,
         end: head.end,
         was_retried,
+        term: head.term,
+        began_ms: head.began_ms,
     })
 }
 

@@ -45,6 +45,14 @@ impl Logs<'_> {
             width = width.saturating_mul(4);
         }
 
+        if let Some(offset) = comparison.needs_date() {
+            let page = self.source_page(offset, 1).await?;
+            check_start(&page, offset)?;
+            advanced(offset, page.next)?;
+            if let Some(began_ms) = page.began_ms {
+                comparison.date(began_ms);
+            }
+        }
         self.explain(&mut comparison).await?;
         Ok(comparison.difference())
     }
@@ -86,9 +94,7 @@ impl Logs<'_> {
         };
         loop {
             let page = self.source_page(from, READ_BYTES_MAX).await?;
-            if page.log_start > from {
-                return Err("the source deleted records while they were compared".to_owned());
-            }
+            check_start(&page, from)?;
             for batch in &page.batches {
                 comparison
                     .explain(batch)
@@ -116,6 +122,13 @@ pub(super) fn advanced(from: Offset, next: Offset) -> Outcome<Offset> {
     Err(format!(
         "offset {from} cannot be compared with the source yet"
     ))
+}
+
+fn check_start(page: &Page, from: Offset) -> Outcome<()> {
+    if page.log_start > from {
+        return Err("the source deleted records while they were compared".to_owned());
+    }
+    Ok(())
 }
 
 /// A shorter source is not taken as a difference at once, because a former leader may have

@@ -37,6 +37,10 @@ pub(super) struct Page {
     pub(super) end: Offset,
     /// Whether attempts of the read failed, so that the source may have restarted.
     pub(super) was_retried: bool,
+    /// Changes whenever the source's log may have been replaced. `None` if that is unknown.
+    pub(super) term: Option<u64>,
+    /// See [`pubsub_core::mirror::wire::Exported::began_ms`].
+    pub(super) began_ms: Option<i64>,
 }
 
 #[derive(Clone, Copy, Debug)]

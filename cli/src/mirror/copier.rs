@@ -36,10 +36,6 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long a lane sleeps if all its partitions pause.
 const IDLE_PAUSE: Duration = Duration::from_millis(100);
 
-/// If two consecutive reads take longer than this, the source may have been restarted from an older
-/// volume between them, although neither has failed.
-const INTERRUPTION_MIN: Duration = Duration::from_secs(2);
-
 /// A partition that is blocked for this long is *stalled*. That exceeds a change of leaders.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
 
@@ -67,8 +63,10 @@ pub(super) struct Slot<'a> {
     /// Whether nothing was copied yet. What the source deleted until then does not count as expired.
     is_new: Cell<bool>,
     resume_at: Cell<Instant>,
-    /// When the last comparison or read began. `None` from an interruption to the next comparison.
-    matched_at: Cell<Option<Instant>>,
+    /// The term of the last page.
+    term: Cell<Option<u64>>,
+    /// Whether the logs were compared after a page of that term was read.
+    is_compared: Cell<bool>,
     /// Since when the partition fails, or the source holds its next records back.
     blocked_since: Cell<Option<Instant>>,
 }
@@ -105,12 +103,6 @@ impl Slot<'_> {
             .replace(Some(format!("partition {partition}: {error}")));
     }
 
-    fn note_read(&self, began: Instant, page: &Page) {
-        let is_recent = |at: Instant| at.elapsed() < INTERRUPTION_MIN;
-        let continues = !page.was_retried && self.matched_at.get().is_some_and(is_recent);
-        self.matched_at.set(continues.then_some(began));
-    }
-
     fn import(&self, from: Offset, next: Offset, log_start: Offset) -> Import {
         let extension = Extension {
             generation: self.link.generation,
@@ -138,7 +130,7 @@ pub(super) struct Copier<'a> {
     target: &'a Cluster,
     /// In the order of the plan's links.
     pub(super) slots: Vec<Slot<'a>>,
-    /// Set when reading continues after a failure.
+    /// Set when reading continues after a failure, or in another term.
     pub(super) has_recovered: Cell<bool>,
 }
 
@@ -160,7 +152,8 @@ impl<'a> Copier<'a> {
                 log_start: Cell::new(0),
                 is_new: Cell::new(is_new),
                 resume_at: Cell::new(Instant::now()),
-                matched_at: Cell::new(None),
+                term: Cell::new(None),
+                is_compared: Cell::new(false),
                 blocked_since: Cell::new(None),
             }));
         }
@@ -240,7 +233,6 @@ impl<'a> Copier<'a> {
 
     /// Checks that the mirror, which ends at `end`, is a prefix of the source.
     async fn compare(&self, slot: &Slot<'a>, end: Offset) -> Outcome<()> {
-        let began = Instant::now();
         let logs = Logs {
             source: self.source,
             target: self.target,
@@ -256,16 +248,16 @@ impl<'a> Copier<'a> {
             return Err(format!("offset {offset} differs from the source"));
         }
 
-        slot.matched_at.set(Some(began));
+        slot.is_compared.set(true);
         Ok(())
     }
 
-    /// Pauses a partition whose source was replaced during an interruption. This must precede the
+    /// Pauses a partition whose source was replaced between two reads. This must precede the
     /// import, whose records would hide the difference from every later comparison.
     async fn verify(&self, part: &Part<'_, 'a>) {
         let slot = part.slot;
         if slot.next.get().is_some()
-            && slot.matched_at.get().is_none()
+            && !slot.is_compared.get()
             && let Err(error) = self.compare(slot, part.import.extension.from).await
         {
             slot.pause(error);
@@ -288,7 +280,6 @@ impl<'a> Copier<'a> {
         // A promotion waits for each partition's first page, even if it has no records.
         let has_pages = active.iter().all(|(slot, _)| slot.has_page.get());
         let wait = if has_pages { READ_WAIT } else { Duration::ZERO };
-        let began = Instant::now();
         let read = self.source.read(positions.collect(), READ_BYTES, wait);
         let pages = each(read.await, active.len());
         if pages.iter().flatten().any(|page| page.was_retried) {
@@ -309,13 +300,23 @@ impl<'a> Copier<'a> {
                     } else if page.next == from && (index == 0 || !is_crowded) {
                         slot.block();
                     }
-                    slot.note_read(began, &page);
+                    self.note_term(slot, page.term);
                     parts.extend(part_of(slot, from, page));
                 }
                 Err(error) => slot.pause(error),
             }
         }
         parts
+    }
+
+    fn note_term(&self, slot: &Slot<'a>, term: Option<u64>) {
+        let previous = slot.term.replace(term);
+        if term.is_none() || term != previous {
+            slot.is_compared.set(false);
+        }
+        if previous.is_some() && term != previous {
+            self.has_recovered.set(true);
+        }
     }
 
     async fn import(&self, parts: Vec<Part<'_, 'a>>) {

@@ -73,6 +73,9 @@ struct Promotion {
     /// Whether an error follows, because Kafka may have records that were not copied.
     #[serde(skip)]
     is_in_doubt: bool,
+    /// See [`Planned::may_differ`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    may_differ: bool,
 }
 
 #[derive(Serialize)]
@@ -91,6 +94,7 @@ pub(super) struct Promoted {
 pub(super) async fn run(args: PromoteArgs) -> Result<(), Failure> {
     let selection = Selection::new(args.topics);
     let mut checked = Ok(());
+    let mut may_differ = false;
     let topics = if args.force {
         let forced = async { force(&Cluster::connect(&args.connection).await?, selection).await };
         tokio::time::timeout(args.timeout, forced)
@@ -106,6 +110,7 @@ pub(super) async fn run(args: PromoteArgs) -> Result<(), Failure> {
             planned.worker.copy_grants()?;
         }
         let topics = planned.run(args.timeout).await?;
+        may_differ = planned.may_differ;
         if source.is_kafka() {
             checked = late_writes::check(&source, &target, &planned.promoted).await;
         }
@@ -116,6 +121,7 @@ pub(super) async fn run(args: PromoteArgs) -> Result<(), Failure> {
         forced: args.force,
         topics,
         is_in_doubt: checked.is_err(),
+        may_differ,
     };
     args.output.print(&promotion, shown);
     if args.force {
@@ -160,6 +166,8 @@ struct Planned<'a> {
     stage: Stage,
     /// The selected topics that this run or an earlier one has promoted.
     promoted: BTreeSet<TopicName>,
+    /// Whether a warning has named records or deletions that a mirror may lack.
+    may_differ: bool,
 }
 
 impl<'a> Planned<'a> {
@@ -171,6 +179,7 @@ impl<'a> Planned<'a> {
             worker: Worker::new(source, target, planner, RETRY_INTERVAL),
             stage: Stage::CatchingUp,
             promoted: BTreeSet::new(),
+            may_differ: false,
         }
     }
 
@@ -224,9 +233,13 @@ impl<'a> Planned<'a> {
         if self.stage == Stage::CatchingUp {
             self.worker.check_access().await?;
             if self.worker.session(&plan, Goal::Snapshot).await.is_some() {
-                retention::check_log_starts(self.source, self.target, &plan.links).await?;
+                let is_complete =
+                    retention::check_log_starts(self.source, self.target, &plan.links).await?;
                 let is_kafka = self.source.is_kafka();
-                warn_of_omissions(&self.complete_plan().await?, is_kafka);
+                let plan = self.complete_plan().await?;
+                warn_of_omissions(&plan, is_kafka);
+                self.may_differ =
+                    !is_complete || plan.reported.values().any(|it| it.may_lack_tombstones);
                 say(if is_kafka {
                     "[info] the mirrors have caught up; checking that Kafka's producers and \
                      consumers have stopped, because Kafka keeps accepting writes"
@@ -534,6 +547,9 @@ fn shown(promotion: &Promotion) -> String {
          and delayed records published since then may be missing. Keep clients away from the source."
     } else if promotion.is_in_doubt {
         "The topics are writable. Records that Kafka has at or after these ends are missing."
+    } else if promotion.may_differ {
+        "The topics are writable, but may differ from the source's: see the warnings. Restart the clients with \
+         this cluster's address."
     } else {
         "The topics are writable, and nothing was lost. Restart the clients with this cluster's address."
     };

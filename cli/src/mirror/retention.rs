@@ -20,22 +20,22 @@ const TOPICS_AT_ONCE: usize = 16;
 const READ_BYTES: usize = 2 << 20;
 
 /// Fails if the source has records below a mirror's log start, as it does after a rollback has
-/// undone a purge. Topics with retention are left out, because their replicas trim at different
-/// times.
+/// undone a purge. With retention, that is only a warning, because replicas trim at different
+/// times. Returns whether the mirrors start early enough.
 pub(super) async fn check_log_starts(
     source: &Source,
     target: &Cluster,
     links: &[Link],
-) -> Result<(), Failure> {
-    let mut positions = Vec::new();
-    for topic in target.list(false).await?.topics {
+) -> Result<bool, Failure> {
+    let mut topics = target.list(false).await?.topics;
+    topics.retain(|topic| Link::index_of(links, topic.name.as_str()).is_some());
+    let positions: Vec<_> = topics.iter().flat_map(positions_of).collect();
+    let has_retention = |topic: &ListedTopic| {
         let config = &topic.settings.config;
-        let has_retention = has_limit(config) || !config.retention_groups().is_empty();
-        if !has_retention && Link::index_of(links, topic.name.as_str()).is_some() {
-            positions.extend(positions_of(&topic));
-        }
-    }
+        has_limit(config) || !config.retention_groups().is_empty()
+    };
 
+    let mut is_complete = true;
     for some in positions.chunks(ITEMS_MAX) {
         let ours = target.read(some.to_vec(), 0, Duration::ZERO).await?;
         let theirs = source.read(some.to_vec(), 0, Duration::ZERO).await;
@@ -44,16 +44,27 @@ pub(super) async fn check_log_starts(
         for ((position, ours), theirs) in some.iter().zip(ours).zip(theirs) {
             let ours = ours.map_err(Failure::local)?.log_start;
             let theirs = theirs.map_err(Failure::local)?.log_start;
-            if theirs < ours {
+            if theirs >= ours {
+                continue;
+            }
+
+            let text = format!(
+                "topic {}, partition {}: the mirror starts at offset {ours}, and the source at {theirs}",
+                position.topic, position.partition
+            );
+            if !topics
+                .iter()
+                .any(|it| it.name == position.topic && has_retention(it))
+            {
                 return Err(Failure::local(format!(
-                    "topic {}, partition {}: the mirror starts at offset {ours}, and the source at \
-                     {theirs}; purge the source up to {ours}, or, {FRESH_COPY}",
-                    position.topic, position.partition
+                    "{text}; purge the source up to {ours}, or, {FRESH_COPY}"
                 )));
             }
+            say(&format!("[WARN] {text}"));
+            is_complete = false;
         }
     }
-    Ok(())
+    Ok(is_complete)
 }
 
 /// Removes the limits that would delete unread records as soon as the mirrors are promoted.

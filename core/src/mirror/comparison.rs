@@ -3,6 +3,10 @@
 //! A source that was rolled back gives offsets to other records. The logs share their history up to
 //! the newest record that both have, the *anchor*. After it, a record that only one log has is a
 //! difference, unless compaction explains it.
+//!
+//! Records alone cannot show whether the source has compacted a record or never had it. Its stored
+//! batches can: compaction keeps the time at which a batch began, and never merges batches of two
+//! leader epochs. A rollback starts an epoch, so whatever replaces a record began after that record.
 
 use crate::ids::Offset;
 use crate::record::{Batch, BatchError};
@@ -10,7 +14,7 @@ use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// The maximum number of keys whose compaction one comparison verifies.
+/// The number of keys from which a comparison verifies only the records that the mirror lacks.
 const KEYS_MAX: usize = 100_000;
 
 type KeyHash = [u8; 32];
@@ -25,6 +29,8 @@ pub struct Comparison {
     conflict: Option<Offset>,
     /// The newest record that only one log has, and that compaction cannot remove.
     missing: Option<Offset>,
+    /// The newest record that only the mirror has, with its append time.
+    surplus: Option<(Offset, i64)>,
     /// The records that only one log has, until the source shows a later one with the same key.
     unexplained: BTreeMap<KeyHash, Offset>,
 }
@@ -80,11 +86,15 @@ impl Comparison {
 
         // The source may have removed such a record and then the tombstone that deleted it.
         for (offset, copy) in copies {
-            self.note_unmatched(offset, &copy, true);
+            self.surplus = self.surplus.max(Some((offset, copy.appended_ms)));
+            if self.unexplained.len() < KEYS_MAX {
+                self.note_unmatched(offset, &copy, true);
+            }
         }
 
         let is_after_anchor = |offset: &Offset| Some(*offset) > self.anchor;
         self.missing = self.missing.filter(is_after_anchor);
+        self.surplus = self.surplus.filter(|(offset, _)| is_after_anchor(offset));
         self.unexplained.retain(|_, offset| is_after_anchor(offset));
         Ok(())
     }
@@ -96,7 +106,7 @@ impl Comparison {
         };
 
         let may_have_expired = can_expire && record.appended_ms < expired_ms;
-        if !may_have_expired && self.unexplained.len() < KEYS_MAX {
+        if !may_have_expired {
             let newest = self.unexplained.entry(key).or_default();
             *newest = offset.max(*newest);
         }
@@ -105,7 +115,21 @@ impl Comparison {
     /// Returns whether the offsets before those that were compared must be compared too.
     pub fn needs_earlier(&self) -> bool {
         self.anchor.or(self.conflict).or(self.missing).is_none()
-            && self.unexplained.len() < KEYS_MAX
+    }
+
+    /// Returns the offset whose stored batch [`Self::date`] needs, if it needs one.
+    pub fn needs_date(&self) -> Option<Offset> {
+        let (offset, _) = self.surplus?;
+        self.has_append_times.then_some(offset)
+    }
+
+    /// Notes when that batch of the source began. It cannot have held an older record.
+    pub fn date(&mut self, began_ms: i64) {
+        if let Some((offset, appended_ms)) = self.surplus
+            && appended_ms < began_ms
+        {
+            self.conflict = self.conflict.max(Some(offset));
+        }
     }
 
     /// Returns the offset from which [`Self::explain`] needs the source's records, if it does.

@@ -223,6 +223,14 @@ pub struct Exported {
     pub end: Offset,
     /// Whether the topic is frozen and `end` can no longer change.
     pub is_final: bool,
+    /// Identifies the leader's process and epoch. Unlike an epoch, it never repeats after a
+    /// rollback, so pages with the same term are of the same log. Version 0.4.0 omits it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub term: Option<u64>,
+    /// When the first stored batch that was read began, even if it has no visible records, in
+    /// milliseconds since 1970. Version 0.4.0 omits it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub began_ms: Option<i64>,
 }
 
 /// One partition's part of `POST /mirror/import`, whose body is a [`frame`] of these and their

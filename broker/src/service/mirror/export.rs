@@ -20,12 +20,16 @@ use pubsub_core::peer::{FetchPartition, Request};
 use pubsub_core::quota::Rate;
 use pubsub_core::record::{Batch, BatchError};
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The minimum time between the starts of two waits of one export. A wait ends at once if a leader
 /// is stopping, or has records that the export may not read, which must not cause a busy loop.
 const WAIT_INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// Random, because a rollback would repeat anything that is stored.
+static PROCESS_ID: LazyLock<u64> = LazyLock::new(|| uuid::Uuid::new_v4().as_u64_pair().0);
 
 /// One partition's offsets and batches.
 type Page = (Outcome<Exported>, Bytes);
@@ -281,6 +285,8 @@ async fn page(
         next: batches.last().map_or(start, Batch::end_offset).max(start),
         end: view.acked_end,
         is_final: is_frozen && stable == view.log_end,
+        term: Some(*PROCESS_ID ^ u64::from(view.leader_epoch.0)),
+        began_ms: batches.first().map(Batch::base_timestamp_ms),
     };
     Ok((head, body))
 }

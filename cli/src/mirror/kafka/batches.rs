@@ -61,7 +61,7 @@ impl Fetched {
             log_start: self.log_start,
             // A new leader's high watermark can lag behind offsets that it serves without an error.
             end: self.high_watermark.max(next),
-            was_retried: false,
+            ..Page::default()
         })
     }
 }

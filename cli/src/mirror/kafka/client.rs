@@ -27,6 +27,7 @@ pub(super) struct Client {
     options: Options,
     /// A request takes its connection out, so that cancelling the request closes the connection.
     idle: RefCell<BTreeMap<Address, Vec<Connection>>>,
+    lost_connections: Cell<u64>,
     /// Locked during a refresh, so that concurrent callers share one.
     layout: Mutex<Option<Rc<Layout>>>,
     is_outdated: Cell<bool>,
@@ -41,6 +42,7 @@ impl Client {
             contacts: RefCell::new(options.bootstrap.clone()),
             options,
             idle: RefCell::default(),
+            lost_connections: Cell::default(),
             layout: Mutex::default(),
             is_outdated: Cell::new(true),
             warnings: RefCell::default(),
@@ -71,11 +73,12 @@ impl Client {
         // Brokers close connections that are idle or whose SASL session has expired. Every request
         // only reads, so it can be repeated on a new connection.
         let idle = self.idle.borrow_mut().get_mut(broker).and_then(Vec::pop);
-        if let Some(mut connection) = idle
-            && let Ok(response) = connection.call(api, versions, body).await
-        {
-            self.keep(broker, connection);
-            return Ok(response);
+        if let Some(mut connection) = idle {
+            if let Ok(response) = connection.call(api, versions, body).await {
+                self.keep(broker, connection);
+                return Ok(response);
+            }
+            self.lost_connections.update(|count| count + 1);
         }
 
         let connection = timeout(CONNECT_TIMEOUT, self.connect(broker)).await;
@@ -100,6 +103,11 @@ impl Client {
         if connections.len() < IDLE_MAX {
             connections.push(connection);
         }
+    }
+
+    /// Returns how many connections have failed after they had worked.
+    pub(super) fn lost_connections(&self) -> u64 {
+        self.lost_connections.get()
     }
 
     /// Returns the broker that most recently described the cluster.

@@ -61,11 +61,14 @@ pub(super) async fn pages(
     }
 
     let now_ms = jiff::Timestamp::now().as_millisecond();
+    // Kafka does not identify its processes, but no connection survives a restart.
+    let term = Some(client.lost_connections());
     let page = |(from, found): (Offset, Found)| -> Outcome<Page> {
-        match found? {
+        let page = match found? {
             Some(fetched) => fetched.page(from, now_ms),
             None => empty_pages.next().expect("each such position has a result"),
-        }
+        };
+        Ok(Page { term, ..page? })
     };
     Ok(starts.into_iter().zip(found).map(page).collect())
 }
@@ -140,7 +143,7 @@ async fn pages_outside(
                 next: position.from.max(log_start),
                 log_start,
                 end,
-                was_retried: false,
+                ..Page::default()
             })
         }));
     }

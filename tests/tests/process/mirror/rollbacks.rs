@@ -2,16 +2,16 @@
 
 use super::{
     WAIT_MAX, await_committed, await_copy, await_field, await_problem, call, clusters, command,
-    commit, create, one_broker, output, promote, publish, records, signal, start_worker,
+    commit, create, one_broker, output, promote, publish, records, run_command, signal,
+    start_worker,
 };
 use anyhow::ensure;
 use pubsub_tests::cluster::Cluster;
-use pubsub_tests::cluster::await_condition::{eventually, fault_lasts};
+use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::kafka::batch::Record;
 use pubsub_tests::kafka::transactions::{Transactor, Version};
 use rustix::process::Signal;
 use serde_json::json;
-use std::time::Duration;
 
 async fn while_stopped(cluster: &Cluster, change: fn(&Cluster, u32) -> anyhow::Result<()>) {
     cluster.kill9(1);
@@ -47,7 +47,7 @@ async fn a_rollback_of_the_source_stops_exactly_the_mirrors_that_differ() {
     for name in ["committed", "aborted", "purged"] {
         create(&source, json!({"name": name})).await;
     }
-    for name in ["compacted", "intact"] {
+    for name in ["compacted", "superseded", "intact"] {
         create(&source, json!({"name": name, "compact": true})).await;
     }
     publish(&source, "purged", 0..3).await;
@@ -57,6 +57,7 @@ async fn a_rollback_of_the_source_stops_exactly_the_mirrors_that_differ() {
     transact(&source, "committed", true).await;
     transact(&source, "aborted", true).await;
     compact(&source, "compacted", "a", 1).await;
+    compact(&source, "superseded", "a", 1).await;
     call(&source, "POST /admin/topics/purged/purge", json!({})).await;
     let mut worker = start_worker(&source, &target, "*");
     let has_snapshot = "/mirror/copy/has_snapshot";
@@ -67,12 +68,14 @@ async fn a_rollback_of_the_source_stops_exactly_the_mirrors_that_differ() {
     transact(&source, "committed", true).await;
     transact(&source, "aborted", false).await;
     compact(&source, "compacted", "bbc", 2).await;
+    compact(&source, "superseded", "bba", 2).await;
     compact(&source, "intact", "abc", 3).await;
 
     for (topic, timeout, cause) in [
         ("committed", "1m", "offset 0 differs"),
         ("aborted", "1m", "offset 0 differs"),
         ("compacted", "1m", "offset 0 differs"),
+        ("superseded", "1m", "offset 0 differs"),
         ("purged", "3s", "the mirror starts at offset 3"),
     ] {
         let arguments = ["promote", "--topic", topic, "--timeout", timeout];
@@ -97,21 +100,51 @@ async fn a_rollback_of_the_source_stops_exactly_the_mirrors_that_differ() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_that_never_saw_the_shorter_source_notices_its_rollback() {
+    for is_kafka in [false, true] {
+        let (source, target) = clusters(one_broker).await;
+        create(&source, json!({"name": "t"})).await;
+        while_stopped(&source, Cluster::copy_volume).await;
+        publish(&source, "t", 0..3).await;
+        commit(&source, "t", "readers", 2).await;
+        let mut run = run_command(&source, &target, "t");
+        if is_kafka {
+            let kafka = source.place(1).kafka;
+            run.env("PUBSUB_SOURCE", format!("kafka://{kafka}"));
+        }
+        let worker = run.spawn().unwrap();
+        await_committed(&target, "readers", 2).await;
+        let copied = records(&target, "t", 0).await.unwrap();
+
+        signal(&worker, Signal::STOP);
+        while_stopped(&source, Cluster::roll_volume_back).await;
+        publish(&source, "t", 100..105).await;
+        signal(&worker, Signal::CONT);
+
+        await_problem(&target, "t", "offset 2 differs").await;
+        assert_eq!(records(&target, "t", 0).await.unwrap(), copied);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_promotion_names_the_records_below_the_start_of_a_mirror_with_retention() {
     let (source, target) = clusters(one_broker).await;
-    create(&source, json!({"name": "t"})).await;
+    create(&source, json!({"name": "t", "retention_ms": 3_600_000})).await;
     while_stopped(&source, Cluster::copy_volume).await;
     publish(&source, "t", 0..3).await;
-    let worker = start_worker(&source, &target, "t");
-    let copied = await_copy(&source, &target, "t", 0).await;
-
-    signal(&worker, Signal::STOP);
+    call(&source, "POST /admin/topics/t/purge", json!({})).await;
+    let mut worker = start_worker(&source, &target, "t");
+    let has_snapshot = "/mirror/copy/has_snapshot";
+    await_field(&target, "/admin/topics/t", has_snapshot, json!(true)).await;
+    worker.kill().await.unwrap();
     while_stopped(&source, Cluster::roll_volume_back).await;
     publish(&source, "t", 100..105).await;
-    fault_lasts(Duration::from_secs(2)).await;
-    signal(&worker, Signal::CONT);
 
-    await_problem(&target, "t", "offset 2 differs").await;
-    assert_eq!(records(&target, "t", 0).await.unwrap(), copied);
+    let promoted = output(&mut command(&source, &target, &["promote"])).await;
+
+    let printed = String::from_utf8_lossy(&promoted.stdout);
+    assert!(printed.contains("may differ"), "{printed}");
+    let warned = String::from_utf8_lossy(&promoted.stderr);
+    assert!(warned.contains("the mirror starts at offset 3"), "{warned}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
