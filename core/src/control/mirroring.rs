@@ -301,6 +301,14 @@ fn update(
     let count = TopicPatch::default().with_partitions(Some(settings.partitions));
     let extras = Extras::default();
     let mut ops = topics::alter(image, &entry.name, &count, &extras, None, false)?.ops;
+    // A topic that was taken over may have had all partitions from the start. Adding none marks it
+    // as grown, which keeps the jobs of a key in order.
+    if settings.grown && !entry.grown {
+        ops.push(Op::AddPartitions {
+            id: topic,
+            partitions: Vec::new(),
+        });
+    }
 
     let config = checked_config(image, settings, &entry.config)?;
     if config != entry.config {

@@ -419,3 +419,16 @@ async fn a_topic_that_is_taken_over_gets_the_replication_factor() {
         await_field(&target, &path, "/replication_factor", json!(2)).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_topic_that_is_taken_over_learns_that_its_source_has_grown() {
+    let (source, target) = clusters(one_broker).await;
+    create(&source, json!({"name": "t"})).await;
+    call(&source, "PATCH /admin/topics/t", json!({"partitions": 2})).await;
+    create(&target, json!({"name": "t", "partitions": 2})).await;
+
+    done(&mut command(&source, &target, &["promote", "--topic", "t"])).await;
+
+    let listing = get(&target, "/admin/mirrors").await.unwrap();
+    assert_eq!(listing["topics"][0]["settings"]["grown"], true);
+}
