@@ -15,6 +15,7 @@ mod promote;
 mod retention;
 mod secret;
 mod selection;
+mod selectors;
 mod source;
 mod status;
 mod takeover;

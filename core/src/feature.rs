@@ -105,6 +105,8 @@ pub enum Feature {
     InheritedPositions,
     /// Coordinators store selectors for single principals once a group's shared ones are used up.
     ReservedSelectors,
+    /// A mirror's worker can remove a group's selector.
+    SelectorRemoval,
 }
 
 impl Feature {
@@ -157,6 +159,7 @@ impl Feature {
             Self::EncryptedIssuers
             | Self::InheritedPositions
             | Self::NegativeOffsets
+            | Self::SelectorRemoval
             | Self::ReservedSelectors => 10,
         }
     }

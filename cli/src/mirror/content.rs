@@ -92,12 +92,13 @@ impl GroupState {
         dead_letters.chain(redrives)
     }
 
-    /// Removes a reader's progress and queue in a topic.
+    /// Removes a reader's progress and queue in a topic, and its selectors.
     pub(super) fn remove(&mut self, topic: &str, reader: &Reader) {
         self.progress
             .retain(|it| it.topic != topic || it.reader() != *reader);
         self.queues
             .retain(|(id, it)| it.topic != topic || Reader::Group(id.clone()) != *reader);
+        self.selectors.retain(|(id, _)| reader.group() != Some(id));
     }
 }
 

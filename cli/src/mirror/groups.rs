@@ -5,7 +5,6 @@ use super::plan::Link;
 use pubsub_core::backup::Progress;
 use pubsub_core::ids::{GroupId, Offset, Reader, TopicName};
 use pubsub_core::mirror::wire::{StateChange, StateEdit};
-use pubsub_core::selector::Selector;
 use pubsub_core::wire::work::WorkSettings;
 use std::collections::BTreeMap;
 
@@ -28,7 +27,7 @@ pub(super) fn changes(
     ends: &Ends,
     wanted: &GroupState,
     current: &GroupState,
-) -> Vec<Vec<StateChange>> {
+) -> [Vec<StateChange>; 2] {
     // Progress never passes the records that the snapshot waited for.
     let within_ends = wanted.progress.iter().filter_map(|progress| {
         let end = ends.get(&(progress.topic.clone(), progress.partition))?;
@@ -40,15 +39,7 @@ pub(super) fn changes(
         units(current.progress.iter().cloned()),
     );
     set.extend(queue_changes(links, wanted, current));
-
-    // The order of a group's selectors matters, so each has its own round.
-    let mut rounds = vec![removed, set];
-    for selector in &wanted.selectors {
-        if !current.selectors.contains(selector) {
-            rounds.push(Vec::from_iter(selector_change(links, selector)));
-        }
-    }
-    rounds
+    [removed, set]
 }
 
 fn units(all: impl Iterator<Item = Progress>) -> Units {
@@ -117,19 +108,6 @@ fn queue_changes(links: &[Link], wanted: &GroupState, current: &GroupState) -> V
         changes.extend(change(links, topic, edit));
     }
     changes
-}
-
-/// Returns `None` if the selector matches no mirror.
-fn selector_change(
-    links: &[Link],
-    (group, defaults): &(GroupId, WorkSettings),
-) -> Option<StateChange> {
-    let selector: Selector = defaults.topic.parse().ok()?;
-    let link = links
-        .iter()
-        .find(|link| selector.rank(link.name.as_str()).is_some())?;
-    let edit = StateEdit::SetSelector(group.clone(), Box::new(defaults.clone()));
-    Some(link.change(edit))
 }
 
 /// Returns `None` if the topic is not one of the links.

@@ -12,6 +12,7 @@ use super::copier::{Copier, Slot};
 use super::delayed::Delayed;
 use super::groups::{self, Ends};
 use super::plan::{CLAIMED, Link, Plan, Planner};
+use super::selectors::Selectors;
 use super::source::Source;
 use crate::exit::Failure;
 use crate::signals::say;
@@ -21,6 +22,7 @@ use pubsub_core::mirror::wire::{Action, ITEMS_MAX, ModeChange, Outcome, Report};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 /// How often a snapshot checks whether the mirrors have reached its ends.
@@ -349,6 +351,18 @@ impl<'a> Worker<'a> {
 
         for changes in groups::changes(&links, &ends, &snapshot.groups, &current) {
             self.target.apply(changes).await?;
+        }
+        // Kafka has no selectors, so those in the target were prepared for the migration.
+        if !self.source.is_kafka() {
+            let selectors = Selectors {
+                source: self.source,
+                target: self.target,
+                selection: &self.planner.selection,
+                links: &links,
+                listing: OnceCell::new(),
+            };
+            let refused = selectors.copy(&snapshot.groups.selectors, &current.selectors);
+            session.omissions.extend(refused.await?);
         }
 
         let mut delayed = std::mem::take(&mut session.delayed);

@@ -16,4 +16,5 @@ pub enum MirrorEdit {
     /// Replaces the queue's settings with the defaults and this change, or removes them.
     SetQueue(Option<SettingsChange>),
     SetSelector(Selector, SettingsChange),
+    RemoveSelector(Selector),
 }

@@ -3,6 +3,7 @@
 use super::{Origin, Predecessor, Status};
 use crate::backup::{DelayedBatch, Progress};
 use crate::ids::{At, ClusterId, GroupId, Offset, TopicId, TopicName};
+use crate::selector::Selector;
 use crate::wire::work::WorkSettings;
 use bytes::{Buf, Bytes};
 use pubsub_api::topic::TopicConfig;
@@ -282,8 +283,9 @@ pub enum StateEdit {
     RemoveProgress(Box<Progress>),
     /// Replaces the settings of a queue, or removes them.
     SetQueue(GroupId, Option<Box<WorkSettings>>),
-    /// Stores a group's selector that matches the topic, with its defaults.
+    /// Stores a group's selector, and adds to its defaults.
     SetSelector(GroupId, Box<WorkSettings>),
+    RemoveSelector(GroupId, Selector),
     /// Stores delayed records of one partition, in order.
     AddDelayed(Vec<DelayedBatch>),
     /// Removes delayed records, by their ids in an export of this cluster.

@@ -10,6 +10,7 @@ mod promotion_kills;
 mod redrives;
 mod retention;
 mod rollbacks;
+mod selectors;
 mod stale;
 mod stalls;
 mod streams;

@@ -10,6 +10,7 @@ use futures::StreamExt;
 use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::backup::{DelayedBatch, split_cursor};
 use pubsub_core::delay::partition_of;
+use pubsub_core::feature::Feature;
 use pubsub_core::group::mirrored::MirrorEdit;
 use pubsub_core::group::work::SettingsChange;
 use pubsub_core::group::{Reader, requests};
@@ -65,6 +66,12 @@ async fn apply_one(service: &Service, cx: &Context, change: StateChange) -> Serv
             let selector = selector.map_err(|error| invalid(error.to_string()))?;
             let edit = MirrorEdit::SetSelector(selector, settings_change(&defaults)?);
             (Reader::Group(group), edit)
+        }
+        StateEdit::RemoveSelector(group, selector) => {
+            if !service.all_support(Feature::SelectorRemoval) {
+                return Err(invalid("not all brokers can remove a selector yet"));
+            }
+            (Reader::Group(group), MirrorEdit::RemoveSelector(selector))
         }
         StateEdit::AddDelayed(entries) => {
             return add_delayed(service, &topic, generation, &entries).await;

@@ -108,6 +108,10 @@ impl Groups {
                 self.selectors
                     .store(reader, &selector, BTreeMap::new(), Some(defaults), log);
             }
+            MirrorEdit::RemoveSelector(selector) => {
+                self.selectors
+                    .remove_one(reader, &selector, &mut self.next.records);
+            }
         }
         Ok(())
     }

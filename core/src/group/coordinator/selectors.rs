@@ -190,6 +190,28 @@ impl Selectors {
         self.remove(&Reader::Group(group.clone()))
     }
 
+    /// Deletes one selector. The later ones move up, because a new one is numbered by their count.
+    pub(super) fn remove_one(
+        &mut self,
+        reader: &Reader,
+        selector: &Selector,
+        log: &mut Vec<Record>,
+    ) {
+        let mut own = self.by_reader.get(reader).cloned().unwrap_or_default();
+        let Some(removed) = own.remove(selector) else {
+            return;
+        };
+        log.push(records::of_selector(reader, selector, None::<&Stored>));
+        self.replay(reader.clone(), selector.clone(), None);
+
+        own.retain(|_, stored| stored.number > removed.number);
+        for (later, mut stored) in own {
+            stored.number -= 1;
+            log.push(records::of_selector(reader, &later, Some(&stored)));
+            self.replay(reader.clone(), later, Some(stored));
+        }
+    }
+
     fn remove(&mut self, reader: &Reader) -> Vec<Record> {
         let own = self.by_reader.remove(reader).unwrap_or_default();
         self.weight -= own.values().map(Stored::weight).sum::<usize>();
