@@ -349,9 +349,13 @@ impl Looker {
         };
         for ask in asks {
             let found = topics.get(&ask.topic);
+            let mirror = found.and_then(|it| it.mirror.as_ref());
             let _ = ask.answer.send(Ok(Observed {
                 topic: found.map(|it| it.topic.clone()),
                 is_read_only: found.is_some_and(|it| it.mode() != Mode::Writable),
+                may_exceed_retention: mirror.is_some_and(|it| {
+                    it.mode == Mode::Writable && it.source.is_some() && it.predecessor.is_none()
+                }),
                 ..(*facts).clone()
             }));
         }
@@ -445,6 +449,7 @@ impl Looker {
         Ok(Observed {
             topic: None,
             is_read_only: false,
+            may_exceed_retention: false,
             controller: list.leader_id.is_some(),
             brokers: list.brokers,
             cluster_id: metadata.cluster_id.map(|id| id.to_string()),

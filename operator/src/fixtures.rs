@@ -224,6 +224,7 @@ pub(crate) fn observed(topic: Option<TopicDescription>) -> Observed {
     Observed {
         topic,
         is_read_only: false,
+        may_exceed_retention: false,
         brokers: vec![broker(1), broker(2), broker(3)],
         controller: true,
         cluster_id: Some("cluster-1".to_owned()),

@@ -23,6 +23,9 @@ pub struct Observed {
     pub topic: Option<TopicDescription>,
     /// Whether the topic is a mirror, or is frozen for a promotion.
     pub is_read_only: bool,
+    /// Whether the topic was promoted from Kafka or by force. Such a promotion removes the
+    /// retention limits that would delete unread records.
+    pub may_exceed_retention: bool,
     /// The registered brokers.
     pub brokers: Vec<BrokerDescription>,
     /// Whether the responding broker knows of a controller. If it does not, it only reports its
@@ -111,6 +114,8 @@ pub enum Obstacle {
     QuotaExceeded,
     /// The topic is a mirror or is frozen, so it must keep the settings that both clusters share.
     ReadOnly,
+    /// A promotion may have removed a retention limit, to keep unread records.
+    RetentionSuspended,
 }
 
 /// Why a topic is changed.
@@ -341,19 +346,17 @@ impl Planner<'_> {
     fn change(&self, topic: &TopicDescription, why: Why, take_ownership: bool) -> Plan {
         // A mirror's worker would undo a change to a mirrored setting within seconds.
         let is_read_only = self.observed.is_read_only;
+        // Only a person knows when the groups have caught up. A new spec counts as that decision.
+        let keeps_records = self.observed.may_exceed_retention && why != Why::Updated;
         let all = self.desired.differences(topic).into_iter();
-        let (deferred, differences): (Vec<_>, Vec<_>) =
-            all.partition(|difference| is_read_only && difference.is_mirrored());
+        let (deferred, differences): (Vec<_>, Vec<_>) = all.partition(|difference| {
+            (is_read_only && difference.is_mirrored())
+                || (keeps_records && difference.adds_retention_limit())
+        });
 
         let is_owner = matches!(why, Why::Updated | Why::Drifted);
         if is_owner && differences.is_empty() && !deferred.is_empty() {
-            return Plan::Wait {
-                obstacle: Obstacle::ReadOnly,
-                message: format!(
-                    "the topic is a mirror or is frozen ({}); change it in the cluster that accepts writes",
-                    desired::listed(&deferred)
-                ),
-            };
+            return wait_for(&deferred, is_read_only);
         }
 
         // If no setting differs, a change is needed only to store a new owner or a new generation.
@@ -385,6 +388,26 @@ impl Planner<'_> {
             why,
             differences,
         }))
+    }
+}
+
+/// Explains why settings of a mirror or of a promoted topic are left as they are.
+fn wait_for(deferred: &[Difference], is_read_only: bool) -> Plan {
+    let listed = desired::listed(deferred);
+    if is_read_only {
+        return Plan::Wait {
+            obstacle: Obstacle::ReadOnly,
+            message: format!(
+                "the topic is a mirror or is frozen ({listed}); change it in the cluster that accepts writes"
+            ),
+        };
+    }
+    Plan::Wait {
+        obstacle: Obstacle::RetentionSuspended,
+        message: format!(
+            "the topic was promoted, and a limit could delete unread records ({listed}); once its \
+             groups have caught up, set it with `pubsub topic alter`. Any change of the spec sets it too"
+        ),
     }
 }
 

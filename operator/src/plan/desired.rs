@@ -16,6 +16,9 @@ use std::fmt;
 /// number of brokers.
 const USUAL_REPLICATION_FACTOR: u32 = 3;
 
+/// How a [`Difference`] shows a setting without a value.
+const UNSET: &str = "none";
+
 /// The desired settings of a topic, converted from a `Topic` object's spec to the form that the
 /// brokers use. If `replication_factor` or `min_isr` is `None`, the brokers choose it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,6 +62,14 @@ pub struct Difference {
 }
 
 impl Difference {
+    /// Returns whether the spec has a retention limit where the topic has none.
+    pub fn adds_retention_limit(&self) -> bool {
+        matches!(
+            self.field,
+            "retention.duration" | "retention.bytesPerPartition"
+        ) && self.found == UNSET
+    }
+
     /// Returns whether a mirror takes this setting from its source.
     pub fn is_mirrored(&self) -> bool {
         !matches!(
@@ -204,7 +215,7 @@ impl Desired {
         let mut found = Vec::new();
         let mut compare = |field, actual: Option<String>, declared: Option<String>| {
             if actual != declared {
-                let shown = |value: Option<String>| value.unwrap_or_else(|| "none".to_owned());
+                let shown = |value: Option<String>| value.unwrap_or_else(|| UNSET.to_owned());
                 found.push(Difference {
                     field,
                     found: shown(actual),

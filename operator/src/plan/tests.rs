@@ -93,6 +93,30 @@ fn a_read_only_topic_keeps_its_mirrored_settings_until_it_is_writable() {
 }
 
 #[test]
+fn only_a_new_spec_restores_the_limits_that_a_promotion_removed() {
+    let mut spec = spec();
+    spec.retention.duration = Some("1h".to_owned());
+    spec.retention.bytes_per_partition = Some(ByteSize("1Gi".to_owned()));
+    spec.adoption_policy = AdoptionPolicy::Adopt;
+    let promoted = |mut observed: Observed| {
+        observed.may_exceed_retention = true;
+        planned(&spec, &claim(), &observed)
+    };
+
+    assert_eq!(
+        obstacle(&promoted(settled())),
+        Some(Obstacle::RetentionSuspended)
+    );
+    for (observed, changed) in [
+        (with_config(|config| config.owner = None), 0),
+        (with_config(|config| config.min_isr = 1), 1),
+        (owned_by(&owner("me", 10, 1)), 2),
+    ] {
+        assert_eq!(change(promoted(observed)).differences.len(), changed);
+    }
+}
+
+#[test]
 fn the_replication_of_a_read_only_topic_follows_the_spec() {
     let mut matching = settled();
     matching.is_read_only = true;

@@ -76,6 +76,7 @@ fn obstacle(obstacle: Obstacle) -> &'static str {
         Obstacle::RejectedByBroker => "RejectedByBroker",
         Obstacle::QuotaExceeded => "QuotaExceeded",
         Obstacle::ReadOnly => "ReadOnly",
+        Obstacle::RetentionSuspended => "RetentionSuspended",
     }
 }
 
@@ -302,9 +303,10 @@ fn stalled(outcome: &Outcome) -> Verdict {
         Outcome::Waiting(Obstacle::RejectedByBroker, message) | Outcome::Rejected(message) => {
             verdict(TRUE, "RejectedByBroker", message)
         }
-        Outcome::Waiting(why @ Obstacle::QuotaExceeded, message) => {
-            verdict(TRUE, obstacle(*why), message)
-        }
+        Outcome::Waiting(
+            why @ (Obstacle::QuotaExceeded | Obstacle::RetentionSuspended),
+            message,
+        ) => verdict(TRUE, obstacle(*why), message),
         Outcome::NotEmpty(message) => verdict(TRUE, "NotEmpty", message),
         Outcome::Abandoned(message) => verdict(FALSE, NO_OPERATOR, message),
         Outcome::Settled
