@@ -392,7 +392,9 @@ impl Control {
             }
         }
         let mine = self.accepted_at();
-        let fresher = granted && self.fresher(mine, accepted);
+        // An old copy gets the image as proof.
+        let fresher =
+            (granted || self.is_old_copy(candidate, start)) && self.fresher(mine, accepted);
         let grant = Message::Grant {
             epoch: if granted { epoch } else { self.hard.epoch },
             granted,
@@ -428,7 +430,14 @@ impl Control {
         };
         if !granted {
             self.see_epoch(epoch);
-            if epoch > self.hard.epoch && matches!(self.election.role, Role::Claiming(_)) {
+            // Old copies do not recognize each other. A majority of them would elect one, which
+            // would overwrite the metadata of the intact voters.
+            let is_old_copy =
+                image.is_some_and(|image| !self.is_whole(image.start_of(self.voter())));
+            self.is_known_old_copy |= is_old_copy;
+            if (is_old_copy || epoch > self.hard.epoch)
+                && matches!(self.election.role, Role::Claiming(_))
+            {
                 let wait = self.jitter(self.timing.rank * 2 / 3, self.timing.rank * 4 / 3);
                 self.withdraw(now, wait);
             }

@@ -31,6 +31,9 @@ impl Control {
 
     /// Returns whether this broker is eligible to be a candidate for controller.
     pub(super) fn may_stand(&self) -> bool {
+        if self.is_known_old_copy && self.registered_as.is_none() {
+            return false;
+        }
         self.stop.is_none() && (self.is_voter() || self.may_found())
     }
 

@@ -69,6 +69,9 @@ pub struct Control {
     pub(super) last_sequence: u64,
     /// This process's broker epoch, once an applied image has shown the process as registered.
     pub(super) registered_as: Option<BrokerEpoch>,
+    /// Whether a voter has shown that this volume is an old copy. Once this process is registered,
+    /// the image says so instead.
+    pub(super) is_known_old_copy: bool,
     /// The last time at which `step` ran while `registered_as` was still `None`.
     pub(super) unregistered_at: Mono,
     pub(super) next_announce: Mono,
@@ -124,6 +127,7 @@ impl Control {
             seen_epoch: hard.epoch,
             last_sequence: 0,
             registered_as: None,
+            is_known_old_copy: false,
             unregistered_at: now,
             next_announce: now,
             known: BTreeSet::new(),
