@@ -114,7 +114,7 @@ async fn repair(
     let Some(entry) = image.partition(partition) else {
         return Ok(false);
     };
-    let corrupt = |source| CorruptBatch {
+    let corrupt = |sources: &[BrokerId]| CorruptBatch {
         partition,
         offset,
         high_watermark: broker
@@ -124,7 +124,7 @@ async fn repair(
             .topics
             .get(&partition.topic)
             .is_some_and(|topic| topic.config.compact && !topic.name.is_internal()),
-        is_source_in_sync: entry.isr.contains(&source),
+        is_source_in_sync: matches!(sources, [only] if entry.isr.contains(only)),
     };
     let mut sources: Vec<BrokerId> = entry
         .replicas
@@ -138,23 +138,28 @@ async fn repair(
         let view = broker.view(partition);
         view.map_or(Offset::MAX, |view| view.borrow().last_stable())
     };
-    for source in sources {
-        let Some(endpoint) = broker.endpoint(source) else {
-            continue;
+    // Each other replica may lack another batch of the extent, so the last attempt combines them.
+    let together = (sources.len() > 1).then_some(&sources[..]);
+    let attempts: Vec<_> = sources.chunks(1).chain(together).collect();
+    for sources in attempts {
+        let fetch = |from, copies| async move {
+            let peers = broker.inner.questions.peers();
+            for source in sources {
+                let Some(endpoint) = broker.endpoint(*source) else {
+                    continue;
+                };
+                let batches =
+                    stored_from(peers, &endpoint.peer_base, partition, from, copies).await;
+                if !batches.is_empty() {
+                    return batches;
+                }
+            }
+            Vec::new()
         };
-        let fetch = |from, copies| {
-            stored_from(
-                broker.inner.questions.peers(),
-                &endpoint.peer_base,
-                partition,
-                from,
-                copies,
-            )
-        };
-        if let Some(repaired) = store.repair(corrupt(source), fetch, last_stable).await? {
+        if let Some(repaired) = store.repair(corrupt(sources), fetch, last_stable).await? {
             broker.inner.metrics.batches_mended.inc_by(repaired.batches);
             let topic = topic_name(&image, partition);
-            tracing::warn!(topic, %partition, offset, batches = repaired.batches, from = %source, "corrupt batches were repaired from another replica");
+            tracing::warn!(topic, %partition, offset, batches = repaired.batches, from = ?sources, "corrupt batches were repaired from another replica");
             segments.insert(repaired.segment);
             return Ok(true);
         }
