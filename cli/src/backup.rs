@@ -188,7 +188,7 @@ fn check_complete(manifest: &Manifest, args: &BackupArgs) -> Result<(), Failure>
     let summary = "the backup is saved, but incomplete";
     Missing::check(&Missing::unsaved(manifest), summary).map_err(|failure| {
         failure
-            .hint("`pubsub cluster status` shows which brokers are missing. Back up again when they are back")
+            .hint("`pubsub cluster status` shows which brokers are missing or hold corrupt data. Back up again when that is fixed")
             .hint(format!(
                 "`pubsub restore {} --allow-partial` restores what was saved",
                 args.dir.display()

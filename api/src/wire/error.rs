@@ -106,7 +106,7 @@ pub struct Problem {
     /// Base URL of the leader's client listener.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader_api_base: Option<String>,
-    /// For `UNEXPECTED_END` and `OFFSET_OUT_OF_RANGE`: the log end offset.
+    /// For `UNEXPECTED_END` and `OFFSET_OUT_OF_RANGE`: the log end offset. For `CORRUPT_RECORD` from an export: the offset at which to continue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_end: Option<Offset>,
     /// For `OUT_OF_ORDER`: the next sequence number that the responding broker expects.

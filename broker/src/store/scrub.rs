@@ -13,6 +13,8 @@ use tokio::sync::oneshot;
 
 /// The number of bytes that one scrubbing step verifies.
 const STEP_BYTES: u64 = 1 << 20;
+/// The maximum number of reads in one search for the end of a corrupt range.
+const PROBES_MAX: usize = 20_000;
 
 /// The result of one scrubbing step, which verifies about `STEP_BYTES` bytes of a replica's
 /// batches.
@@ -53,6 +55,22 @@ impl Store {
             Err(StoreError::UnknownPartition { .. }) => Ok(None),
             scrubbed => scrubbed,
         }
+    }
+
+    /// Returns an offset up to which nothing from `from` on can be read. That is `from` itself if
+    /// its batch is intact. More corrupt batches may follow.
+    ///
+    /// # Errors
+    /// Fails like [`Store::read`], except for a corrupt batch.
+    pub(crate) async fn corrupt_end(
+        &self,
+        partition: TopicPartition,
+        from: Offset,
+    ) -> Result<Offset, StoreError> {
+        let _turn = self.background_turn().await;
+        self.readers
+            .with(move |shared, sql| corrupt_end(shared, sql, partition, from))
+            .await
     }
 
     /// Scrubs all batches of a segment.
@@ -150,6 +168,38 @@ fn step(
         bytes,
         is_corrupt,
     }))
+}
+
+fn corrupt_end(
+    shared: &Shared,
+    sql: &Connection,
+    partition: TopicPartition,
+    from: Offset,
+) -> Result<Offset, StoreError> {
+    let part = shared
+        .part(partition)
+        .ok_or(StoreError::UnknownPartition { partition })?;
+    let Some(extent) = catalog::extent_at(sql, part.id, from)? else {
+        return Ok(from);
+    };
+
+    let mut at = from;
+    for _ in 0..PROBES_MAX {
+        match Scan::new(shared, sql, partition, at..extent.end)
+            .next(1, false)
+            .map(|mut rows| rows.pop())
+        {
+            Ok(Some(row)) if row.open(partition, &shared.sealer).is_err() => at = row.header.end(),
+            Ok(_) => break,
+            Err(StoreError::Corrupt { .. }) if shared.segments.is_missing(extent.segment) => {
+                return Ok(extent.end);
+            }
+            // Only the unreadable page says where the next batch begins.
+            Err(StoreError::Corrupt { .. }) => at += 1,
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(at)
 }
 
 /// Verifies `pubsub.sqlite`, and returns whether the data of the head's batches is also intact.

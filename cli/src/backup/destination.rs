@@ -139,7 +139,9 @@ pub(super) enum LogWriter<'a> {
 pub(super) struct ChunkWriter<'a> {
     upload: &'a Upload<'a>,
     partition: (TopicId, u32),
-    compacted: bool,
+    /// Whether a later backup must read the records again, because the topic is compacted or
+    /// corrupt records were skipped.
+    is_provisional: bool,
     /// This partition's chunks that earlier backup runs uploaded. The first `known.complete` chunks
     /// are reused without reading their records again.
     known: Uploaded,
@@ -159,7 +161,7 @@ impl<'a> ChunkWriter<'a> {
         Self {
             upload,
             partition,
-            compacted,
+            is_provisional: compacted,
             known,
             done,
             cutter,
@@ -179,7 +181,7 @@ impl<'a> ChunkWriter<'a> {
         let is_new = same != Some(&chunk);
         self.done.push(chunk);
         if is_new {
-            let uploaded = Uploaded::new(self.known.start, &self.done, known, self.compacted);
+            let uploaded = Uploaded::new(self.known.start, &self.done, known, self.is_provisional);
             self.upload
                 .note(self.partition.0, self.partition.1, uploaded);
         }
@@ -203,6 +205,13 @@ impl LogWriter<'_> {
                 writer.known.start = start;
                 Ok(())
             }
+        }
+    }
+
+    /// Notes that records were skipped, which a later backup may be able to read.
+    pub(super) fn note_gap(&mut self) {
+        if let Self::Chunks(writer) = self {
+            writer.is_provisional = true;
         }
     }
 

@@ -1,6 +1,6 @@
 //! Describes data that a backup should hold, but that was unavailable or has been lost since.
 
-use super::manifest::Manifest;
+use super::manifest::{Manifest, parse_corrupt};
 use crate::exit::Failure;
 use pubsub_core::ids::Offset;
 use serde::Serialize;
@@ -31,11 +31,26 @@ impl Missing {
                 what: "all records".to_owned(),
             }));
         }
-        all.extend(manifest.unavailable.iter().map(|what| Self {
-            what: what.clone(),
-            ..Self::default()
-        }));
+        for what in &manifest.unavailable {
+            all.push(match parse_corrupt(what) {
+                Some((topic, partition, offsets)) => Self::corrupt(topic, partition, offsets),
+                None => Self {
+                    what: what.clone(),
+                    ..Self::default()
+                },
+            });
+        }
         all
+    }
+
+    /// Describes records that no replica could read. [`parse_corrupt`] reads the displayed text.
+    pub(super) fn corrupt(topic: &str, partition: u32, offsets: Range<Offset>) -> Self {
+        Self {
+            topic: Some(topic.to_owned()),
+            partition: Some(partition),
+            offsets: Some(offsets),
+            what: "corrupt records".to_owned(),
+        }
     }
 
     /// Returns whether this may include some of a topic's consumer offsets.

@@ -15,6 +15,7 @@ use pubsub_core::backup::chunks::Extent;
 use pubsub_core::ids::{Offset, TopicId};
 use pubsub_core::record::Batch;
 use pubsub_core::wire::error::ProblemCode;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -83,11 +84,31 @@ impl Source {
         Ok(page)
     }
 
+    /// Like [`Source::page`], but if no replica can read the first records, returns an empty page
+    /// that ends after them, and their offsets.
+    async fn page_or_gap(
+        &self,
+        from: Offset,
+    ) -> Result<(ExportPage, Option<Range<Offset>>), CallError> {
+        let error = match self.page(from).await {
+            Err(error) if error.problem_code() == Some(ProblemCode::CorruptRecord) => error,
+            page => return Ok((page?, None)),
+        };
+        let Some(next) = error.problem().and_then(|problem| problem.log_end) else {
+            return Err(error);
+        };
+
+        let mut page = self.page(Offset::MAX).await?;
+        page.next = next;
+        let gap = from.max(page.log_start)..next;
+        Ok((page, Some(gap).filter(|gap| !gap.is_empty())))
+    }
+
     /// Returns whether the broker's log still contains the last batch of `saved`, which proves that
     /// all earlier saved batches match too. Also returns true if retention has deleted all of
-    /// `saved` from the log.
+    /// `saved` from the log. A corrupt batch proves nothing.
     async fn still_has(&self, saved: &Extent) -> Result<bool, CallError> {
-        let page = self.page(saved.end - 1).await?;
+        let (page, _) = self.page_or_gap(saved.end - 1).await?;
         Ok(page.log_start >= saved.end
             || page
                 .batches
@@ -148,21 +169,25 @@ impl Source {
     }
 
     /// Saves the partition up to the offset `end`, or up to its current end if `end` is `None`.
+    /// Also returns the offsets that were skipped because they are corrupt.
     pub(super) async fn save(
         &self,
         to: Destination<'_>,
         file: PathBuf,
         end: Option<Offset>,
         bar: &ProgressBar,
-    ) -> Result<SavedLog, Stop> {
+    ) -> Result<(SavedLog, Vec<Range<Offset>>), Stop> {
         let (mut writer, saved) = self.writer(to, &file).await?;
         let (start, next) = saved.map_or((0, 0), |(start, saved)| (start, saved.end));
         let mut span = None::<Span>;
         let mut last = saved.map(|(_, saved)| saved);
         let mut at = now();
         let mut stalled = 0;
+        let mut corrupt = Vec::<Range<Offset>>::new();
         loop {
-            let page = self.page(span.map_or(next, |span| span.next)).await?;
+            let (page, gap) = self
+                .page_or_gap(span.map_or(next, |span| span.next))
+                .await?;
             let span = span.get_or_insert(Span {
                 start,
                 next,
@@ -172,6 +197,16 @@ impl Source {
             if span.skip_expired(page.log_start) {
                 writer.restart(span.start)?;
                 last = None;
+                corrupt.clear();
+            }
+            if let Some(gap) = gap.filter(|gap| gap.start < span.end) {
+                writer.note_gap();
+                // Unlike a gap from compaction, this one must not move the end.
+                span.next = gap.end.min(span.end);
+                match corrupt.last_mut().filter(|last| last.end == gap.start) {
+                    Some(last) => last.end = span.next,
+                    None => corrupt.push(gap.start..span.next),
+                }
             }
             let batches = span.take(&page);
             if let Some(first) = batches.first() {
@@ -189,7 +224,7 @@ impl Source {
             if span.next >= span.end {
                 let partition = self.partition;
                 let Span { start, end, .. } = *span;
-                return Ok(writer
+                let log = writer
                     .finish(SavedLog {
                         partition,
                         file,
@@ -198,7 +233,8 @@ impl Source {
                         end,
                         ..SavedLog::default()
                     })
-                    .await?);
+                    .await?;
+                return Ok((log, corrupt));
             }
             stalled = if span.next == before.next {
                 stalled + 1

@@ -4,6 +4,7 @@ use super::destination::Destination;
 use super::failures::Failures;
 use super::format::{FORMAT_PLAIN, is_extended_topic};
 use super::manifest::{Manifest, SavedTopic};
+use super::missing::Missing;
 use super::outage::Outage;
 use super::partition::{Source, Stop};
 use super::state::add_new_topics;
@@ -94,7 +95,14 @@ async fn save_topics(
     while let Some((index, partition, saved)) = saving.next().await {
         let topic = &mut manifest.topics[index];
         match saved {
-            Ok(log) => topic.logs.push(log),
+            Ok((log, corrupt)) => {
+                topic.logs.push(log);
+                let name = topic.name.clone();
+                for offsets in corrupt {
+                    manifest
+                        .note_unavailable(Missing::corrupt(&name, partition, offsets).to_string());
+                }
+            }
             // `leave_out_replaced` later removes the topic from the manifest.
             Err(Stop::Deleted) => {}
             Err(Stop::Skipped) => {

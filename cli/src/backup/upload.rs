@@ -11,6 +11,7 @@
 use super::bucket::{BACKUPS, Bucket, DATA, Listing, RUNS, Unread, json, new_id};
 use super::format::FORMAT_CHUNKED;
 use super::manifest::{Manifest, checksum};
+use super::missing::Missing;
 use crate::exit::Failure;
 use crate::signals::say;
 use pubsub_core::backup::chunks::{Chunk, Extent, Uploaded};
@@ -54,8 +55,14 @@ impl Checkpoint {
 
     fn of(manifest: &Manifest) -> Self {
         let mut logs = BTreeMap::<_, BTreeMap<_, _>>::new();
+        let missing = Missing::unsaved(manifest);
         for (topic, log) in manifest.logs() {
-            let uploaded = Uploaded::new(log.start, &log.chunks, &[], topic.config.compact);
+            // Unread chunks would pass a gap on to a backup that does not list it.
+            let has_gap = missing.iter().any(|it| {
+                it.topic.as_ref() == Some(&topic.name) && it.partition == Some(log.partition)
+            });
+            let uploaded =
+                Uploaded::new(log.start, &log.chunks, &[], topic.config.compact || has_gap);
             logs.entry(topic.id)
                 .or_default()
                 .insert(log.partition, uploaded);

@@ -11,7 +11,7 @@ use crate::service::memory::{Lease, no_memory};
 use bytes::Bytes;
 use pubsub_core::backup::batches_to_import;
 use pubsub_core::group::redrive::with_backup_marks;
-use pubsub_core::ids::{Offset, TopicPartition};
+use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
 use pubsub_core::limits::POLL_BYTES_MAX;
 use pubsub_core::partition::{AppendError, ReplicaView};
 use pubsub_core::peer::{ExportHead, Request};
@@ -21,7 +21,7 @@ use pubsub_core::wire::error::ProblemCode;
 use tokio::time::Instant;
 
 /// Returns a page of stored batches from the leader, or from an in-sync follower if the leader's
-/// copy is corrupt.
+/// copy is corrupt. If no copy can be read, the error says where the next one may begin.
 pub(crate) async fn export(
     service: &Service,
     cx: &Context,
@@ -43,21 +43,7 @@ pub(crate) async fn export(
         .reserve(connection, batch_bytes, POLL_BYTES_MAX, Instant::now())
         .await;
     let (lease, bytes_max) = reserved.ok_or_else(no_memory)?;
-    let page_of = async |replica| match replica == service.id {
-        true => page(service, partition, from, bytes_max)
-            .await
-            .map(|(head, body)| (head, body.into())),
-        false => {
-            service
-                .ask_peer(
-                    replica,
-                    &Request::ExportRecords(partition, from),
-                    Bytes::new(),
-                    FORWARD_WAIT,
-                )
-                .await
-        }
-    };
+    let page_of = |replica| page_at(service, replica, partition, from, bytes_max);
     let leader = other_leader(service, partition, cx)
         .await?
         .unwrap_or(service.id);
@@ -65,7 +51,7 @@ pub(crate) async fn export(
         service.charge(cx, name, Rate::Read, body.len());
         (head, body, lease)
     };
-    let corrupt = match page_of(leader).await {
+    let mut corrupt = match page_of(leader).await {
         Err(error) if error.code() == ProblemCode::CorruptRecord => error,
         result => return result.map(counted),
     };
@@ -76,11 +62,33 @@ pub(crate) async fn export(
         .map(|entry| entry.isr.clone())
         .unwrap_or_default();
     for follower in isr.into_iter().filter(|id| *id != leader) {
-        if let Ok(page) = page_of(follower).await {
-            return Ok(counted(page));
+        match page_of(follower).await {
+            Ok(page) => return Ok(counted(page)),
+            Err(error) if error.0.log_end.is_some() => {
+                corrupt.0.log_end = corrupt.0.log_end.min(error.0.log_end)
+            }
+            Err(_) => {}
         }
     }
     Err(corrupt)
+}
+
+/// Returns a [`page`] of any broker's replica. Another broker chooses the size itself.
+pub(in crate::service) async fn page_at(
+    service: &Service,
+    replica: BrokerId,
+    partition: TopicPartition,
+    from: Offset,
+    bytes_max: usize,
+) -> ServiceResult<(ExportHead, Bytes)> {
+    if replica == service.id {
+        let (head, body) = page(service, partition, from, bytes_max).await?;
+        return Ok((head, body.into()));
+    }
+    let request = Request::ExportRecords(partition, from);
+    service
+        .ask_peer(replica, &request, Bytes::new(), FORWARD_WAIT)
+        .await
 }
 
 /// Returns one page of export data from this broker's replica. Records of committed transactions
@@ -96,13 +104,19 @@ pub(crate) async fn page(
     let end = settled.export_end();
     let mut batches = Vec::new();
     if from < end {
-        let read = service
-            .broker
-            .inner
-            .store
-            .read(partition, from, end, bytes_max)
-            .await;
-        batches = read.map_err(|error| unreadable(&error))?;
+        let store = &service.broker.inner.store;
+        batches = match store.read(partition, from, end, bytes_max).await {
+            Ok(batches) => batches,
+            Err(error) => {
+                let mut error = unreadable(&error);
+                if error.code() == ProblemCode::CorruptRecord {
+                    let start = from.max(settled.log_start);
+                    let next = store.corrupt_end(partition, start).await.ok();
+                    error.0.log_end = next.filter(|next| *next > start).map(|next| next.min(end));
+                }
+                return Err(error);
+            }
+        };
     }
     // Get the replica's state again after the read, so that its log start accounts for any records
     // that retention or compaction removed in the meantime.
