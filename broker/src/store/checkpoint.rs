@@ -6,8 +6,12 @@
 //! the process after any error from this module.
 
 use super::error::is_full;
+use super::volume::suffixed;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode};
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// How long a checkpoint waits for readers. The wait can be short, because readers in this process
@@ -29,6 +33,9 @@ const EARLY_PAUSE: Duration = Duration::from_millis(200);
 /// After this many bytes of new records, an early checkpoint does not wait for `EARLY_PAUSE`. It would
 /// otherwise have to write so much that it stalls publishers for tens of milliseconds.
 const PACE_BYTES: u64 = 2 << 20;
+
+/// The disk space that a closed file keeps for its write-ahead log, in bytes.
+const RESERVED_BYTES: u64 = 512 << 10;
 
 /// Keeps the write-ahead log of one file short.
 #[derive(Debug)]
@@ -116,6 +123,25 @@ impl LogKeeper {
     }
 }
 
+/// Runs a checkpoint if that makes the database file at `path` grow. Once the disk is full, it
+/// would fail, and the log could not be restarted.
+///
+/// # Errors
+/// As [`LogKeeper::after_commit`].
+pub(super) fn grow_file(connection: &Connection, path: &Path) -> rusqlite::Result<()> {
+    let sql = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
+    let bytes: i64 = connection
+        .prepare_cached(sql)?
+        .query_row([], |row| row.get(0))?;
+    if path
+        .metadata()
+        .is_ok_and(|file| file.len() < bytes.unsigned_abs())
+    {
+        checkpoint(connection, "PASSIVE")?;
+    }
+    Ok(())
+}
+
 /// Checkpoints the whole log, so that the next commit writes from the start of the log again.
 /// Returns whether that was possible.
 ///
@@ -136,6 +162,31 @@ pub(super) fn finish(connection: &Connection) -> rusqlite::Result<bool> {
         keep_log_on_close(connection, false)?;
     }
     Ok(whole)
+}
+
+/// Like [`finish`], but keeps the log's index and some disk space for the log, so that the next
+/// startup needs no free space. `path` is the database file.
+///
+/// # Errors
+/// As [`LogKeeper::after_commit`].
+pub(super) fn finish_with_reserve(connection: &Connection, path: &Path) -> rusqlite::Result<()> {
+    let reserve = || {
+        let log = File::options().write(true).open(suffixed(path, "-wal"))?;
+        // Otherwise a power loss could bring back only the log's first commits, and SQLite would
+        // apply them to the newer file.
+        log.sync_all()?;
+        // SQLite takes a log without a valid header as empty, and overwrites it.
+        // Small writes keep as much as fits on a full disk.
+        let zeros = [0; 8 << 10];
+        let mut starts = (0..RESERVED_BYTES).step_by(zeros.len());
+        starts.try_for_each(|start| log.write_all_at(&zeros, start))
+    };
+    if whole(connection, "TRUNCATE")?
+        && let Err(error) = reserve()
+    {
+        tracing::warn!(%error, file = %path.display(), "too little disk space was reserved for the next start");
+    }
+    Ok(())
 }
 
 /// Sets whether SQLite leaves the write-ahead log untouched when the connection is closed. If

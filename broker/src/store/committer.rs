@@ -254,6 +254,9 @@ impl Committer {
     /// transaction's outcome has been reported to its callers.
     pub(super) fn after_commit(&mut self) -> Result<(), StoreError> {
         self.keeper.after_commit(&self.connection)?;
+        if self.space.is_full() {
+            checkpoint::grow_file(&self.connection, &self.shared.segments.paths.records)?;
+        }
 
         self.commits += 1;
         if self.commits % REUSABLE_EVERY == 1 {
@@ -273,9 +276,16 @@ impl Committer {
         Ok(())
     }
 
+    /// Lets the write-ahead log reuse its disk space, or else gives it that of the ballast file.
+    /// Returns whether either was possible.
+    pub(super) fn free_log_space(&self) -> Result<bool, StoreError> {
+        Ok(checkpoint::restart_log(&self.connection)?
+            || super::volume::drop_ballast(&self.shared.segments.paths))
+    }
+
     /// Runs a final checkpoint, so that the file is complete without its write-ahead log.
     pub(super) fn finish(self) -> Result<(), StoreError> {
-        checkpoint::finish(&self.connection)?;
+        checkpoint::finish_with_reserve(&self.connection, &self.shared.segments.paths.records)?;
         Ok(())
     }
 }

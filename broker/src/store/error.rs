@@ -245,10 +245,12 @@ impl OpenError {
 
         // SQLite does not report why it cannot extend the index of a write-ahead log.
         let source = match source.sqlite_error().map(|error| error.extended_code) {
-            Some(rusqlite::ffi::SQLITE_IOERR_SHMSIZE) => rusqlite::Error::SqliteFailure(
-                rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_FULL),
-                Some("its -shm file cannot grow, probably for lack of space".to_owned()),
-            ),
+            Some(rusqlite::ffi::SQLITE_IOERR_SHMOPEN | rusqlite::ffi::SQLITE_IOERR_SHMSIZE) => {
+                rusqlite::Error::SqliteFailure(
+                    rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_FULL),
+                    Some("its -shm file cannot grow, probably for lack of space".to_owned()),
+                )
+            }
             _ => source,
         };
         Self::Sqlite {

@@ -56,7 +56,14 @@ impl Job {
 
 /// Commits a group of jobs in one transaction. All batches go into the head.
 pub(super) fn commit_to_head(turns: &Turns, group: &[Job]) -> Result<(), StoreError> {
-    retry_while_disk_full(|| turns.with(|committer| commit_group(committer, group)))
+    retry_while_disk_full(|| {
+        turns.with(|committer| match commit_group(committer, group) {
+            Err(error) if error.is_full() && committer.free_log_space()? => {
+                commit_group(committer, group)
+            }
+            committed => committed,
+        })
+    })
 }
 
 fn commit_group(committer: &mut Committer, group: &[Job]) -> Result<(), StoreError> {

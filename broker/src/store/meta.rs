@@ -73,6 +73,7 @@ impl MetaStore {
             _lock: lock,
         };
         meta.write(&stored)
+            .and_then(|()| meta.keep_log_short())
             .map_err(|error| OpenError::of_store(&meta.paths.meta, error))?;
         if !meta.short {
             lay_ballast(&meta.paths);
@@ -115,10 +116,8 @@ impl MetaStore {
     /// Recreates the ballast file if it was deleted and there is disk space again. The ballast file
     /// reserves space that can be freed when the disk is full.
     pub fn room_again(&mut self) {
-        if self.short {
-            lay_ballast(&self.paths);
-            self.short = !has_ballast(&self.paths);
-        }
+        lay_ballast(&self.paths);
+        self.short = !has_ballast(&self.paths);
     }
 
     /// Stores events, deletes the oldest ones in excess of
@@ -216,7 +215,11 @@ impl MetaStore {
         } else {
             self.files
                 .iter_mut()
-                .try_for_each(|file| Ok(file.log.after_commit(&file.connection)?))
+                .zip([&self.paths.meta, &self.paths.meta_copy])
+                .try_for_each(|(file, path)| {
+                    checkpoint::grow_file(&file.connection, path)?;
+                    Ok(file.log.after_commit(&file.connection)?)
+                })
         };
         self.watched(kept)
     }
@@ -239,7 +242,10 @@ impl Drop for MetaStore {
             && let Err(error) = self
                 .files
                 .iter()
-                .try_for_each(|file| checkpoint::finish(&file.connection).map(drop))
+                .zip([&self.paths.meta, &self.paths.meta_copy])
+                .try_for_each(|(file, path)| {
+                    checkpoint::finish_with_reserve(&file.connection, path)
+                })
         {
             // Logging the error is enough, because the next startup recovers the election state
             // from the write-ahead log.

@@ -140,8 +140,8 @@ async fn what_a_closed_volume_holds_lies_in_its_two_files() {
     drop(meta);
     store.close(WAIT_MAX).await.unwrap();
     for name in ["pubsub.sqlite-wal", "meta.sqlite-wal"] {
-        let left = std::fs::metadata(dir.path().join(name)).map_or(0, |found| found.len());
-        assert_eq!(left, 0, "{name}");
+        let left = std::fs::read(dir.path().join(name)).unwrap();
+        assert!(left.iter().all(|byte| *byte == 0), "{name}");
     }
 }
 
