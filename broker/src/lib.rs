@@ -352,6 +352,9 @@ fn spawn_background(
     running.spawn("repair", |cancel| {
         tasks::repair::run(broker.clone(), cancel)
     });
+    running.spawn("quarantine", |cancel| {
+        tasks::quarantine::run(service.clone(), cancel)
+    });
     running.spawn("key index", |cancel| {
         tasks::key_index::run(broker.clone(), cancel)
     });
@@ -398,29 +401,44 @@ async fn bind_and_open(
     // Close the listeners while the volume is being replaced, so that clients get a refused
     // connection and try another broker.
     drop(listeners);
-    if let Err(reason) = rejoin.await_coverage(&volume.hard).await {
-        return Err(error).context(format!(
-            "the volume is corrupt, and was kept because {reason:#}"
-        ));
-    }
+    require_coverage(&rejoin, &volume, error).await?;
 
     // The disk may have recovered meanwhile.
     drop(volume);
     let listeners = Listeners::bind(config)?;
-    let (volume, _) = match open() {
+    let (volume, error) = match open() {
         Ok(opened) => {
             tracing::warn!("the volume is readable again, and was kept: check the disk");
             return Ok((listeners, opened));
         }
         Err(error) => corrupt_volume(config, error)?,
     };
+
+    // On a failing disk, that attempt can take so long that the confirmation no longer holds.
+    drop(listeners);
+    require_coverage(&rejoin, &volume, error).await?;
+    let listeners = Listeners::bind(config)?;
     let directory = volume.quarantine().context("move the corrupt files away")?;
     tracing::error!(
         directory = %directory.display(),
-        "the corrupt files were moved away, and this broker copies its replicas again: check the disk, and delete that \
-         directory once the cluster is healthy"
+        "the corrupt files were moved away, and this broker copies its replicas again: check the disk, and then \
+         delete that directory with `pubsub cluster discard`"
     );
     Ok((listeners, open().context("open the volume")?))
+}
+
+/// Fails with `error` unless the other brokers confirm that they hold all records of `volume`.
+async fn require_coverage(
+    rejoin: &Rejoin,
+    volume: &CorruptVolume,
+    error: OpenError,
+) -> anyhow::Result<()> {
+    match rejoin.await_coverage(&volume.hard).await {
+        Ok(()) => Ok(()),
+        Err(reason) => Err(error).context(format!(
+            "the volume is corrupt, and was kept because {reason:#}"
+        )),
+    }
 }
 
 /// Locks the volume if `error` shows that it is corrupt, and it is this broker's. Otherwise fails
@@ -464,7 +482,7 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
     if let Some(image) = &opened.hard.accepted {
         shared.endpoints.remember(image);
     }
-    let found = Found::of(&opened.hard, &opened.replicas);
+    let found = Found::of(&opened.hard, shared.run_id, &opened.replicas);
     let announcement = listeners.announcement(&opened.hard, shared.run_id);
     let (control_task, control) = shared
         .control(&config, &listeners, opened.meta, opened.hard)

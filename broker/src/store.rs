@@ -317,12 +317,6 @@ impl Store {
         &self.shared.corruption
     }
 
-    /// Counts the corrupt volumes that were replaced but whose files are still kept in the data
-    /// directory. This call reads the file system and blocks the thread.
-    pub(crate) fn quarantined_volumes(&self) -> usize {
-        quarantine::count(&self.shared.segments.paths)
-    }
-
     /// Waits for a permit for one background read. Background work is limited because it may issue
     /// far more reads than consumers do.
     pub(crate) async fn background_turn(&self) -> SemaphorePermit<'_> {

@@ -6,6 +6,7 @@ pub(crate) mod delay;
 pub(crate) mod disk;
 pub(crate) mod key_index;
 pub(crate) mod lag;
+pub(crate) mod quarantine;
 pub(crate) mod quotas;
 pub(crate) mod rebalance;
 pub(crate) mod rejoin;

@@ -1,5 +1,6 @@
 //! `pubsub cluster`: broker status, cluster events, rebalancing, and removing a broker.
 
+mod discard;
 mod drain;
 mod events;
 mod found_anew;
@@ -65,6 +66,9 @@ pub(crate) enum ClusterCommand {
     /// Recover a cluster after a majority of its voters (the brokers that vote on metadata) lost their volumes
     #[command(alias = "found-anew", after_help = found_anew::EXAMPLES)]
     Recover(found_anew::FoundAnewArgs),
+    /// Show a broker's corrupt data, and discard what cannot be used
+    #[command(after_help = discard::EXAMPLES)]
+    Discard(discard::DiscardArgs),
     /// Wait until a broker can be stopped safely
     #[command(
         after_help = "Examples:\n  pubsub cluster leave --linger 3 --within 600\n  pubsub cluster leave --now\n\n\
@@ -103,6 +107,7 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<(), Failure> {
         ClusterCommand::Rebalance(args) => rebalance::run(args).await,
         ClusterCommand::Events(args) => events::run(args).await,
         ClusterCommand::Recover(args) => found_anew::run(args).await,
+        ClusterCommand::Discard(args) => discard::run(args).await,
         ClusterCommand::Leave(args) => leave::run(args).await,
         ClusterCommand::Status { output, connection } => {
             status(output, &connection.client(RETRY_DEADLINE).await?).await

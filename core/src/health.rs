@@ -76,6 +76,8 @@ pub struct Observation {
     pub disk_full: bool,
     /// Corrupt data has been detected and is not repaired yet.
     pub corrupt: bool,
+    /// The size of the files that remain of corrupt volumes.
+    pub quarantined_bytes: u64,
     /// New client connections are being rejected.
     pub at_connection_limit: bool,
     /// The brokers whose followers have not responded to this broker's replication requests for
@@ -282,6 +284,7 @@ impl Monitor {
             unfinished_ms,
             disk_full,
             corrupt,
+            quarantined_bytes,
             at_connection_limit,
             unresponsive: mut unreachable,
             ..
@@ -306,6 +309,7 @@ impl Monitor {
             unfinished_ms,
             disk_full,
             corrupt,
+            quarantined_bytes,
             at_connection_limit,
             unreachable,
         }
@@ -370,8 +374,14 @@ impl Monitor {
             }
         }
 
+        let quarantined_bytes = self
+            .reports()
+            .map(|(broker, report)| (broker, report.quarantined_bytes))
+            .filter(|(_, bytes)| *bytes > 0)
+            .collect();
         self.assessment = Assessment {
             faults,
+            quarantined_bytes,
             allowance_ms: self.allowance_ms(),
             ..Assessment::default()
         };

@@ -30,6 +30,7 @@ pub mod peer;
 pub mod pool;
 pub mod position;
 pub mod quota;
+pub mod recovery;
 pub mod repair;
 pub mod retention;
 pub mod rules;

@@ -18,10 +18,13 @@ use pubsub_core::control::image::Image;
 use pubsub_core::control::{CatchUp, Hard, Input, Status};
 use pubsub_core::group::work::OpenRecords;
 use pubsub_core::group::{GroupError, requests};
-use pubsub_core::ids::{BrokerId, GroupId, LeaderEpoch, Offset, TopicName, TopicPartition};
+use pubsub_core::ids::{
+    BrokerId, GroupId, LeaderEpoch, Offset, RunId, Start, TopicName, TopicPartition,
+};
 use pubsub_core::partition::{Acks, AppendError, Appended, ReplicaView, Role, StoredReplica};
 use pubsub_core::peer::link::{AppendRequest, Kind};
 use pubsub_core::record::Batch;
+use pubsub_core::recovery::Process;
 use pubsub_core::rules::Rules;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -40,17 +43,25 @@ pub struct Broker {
 /// The metadata and log ends that were on the broker's volume at startup. The broker reports these
 /// values while it is unable to join its cluster.
 pub(crate) struct Found {
+    pub(crate) process: Process,
     pub(crate) image: Option<Arc<Image>>,
     pub(crate) ends: BTreeMap<TopicPartition, Offset>,
 }
 
 impl Found {
-    pub(crate) fn of(hard: &Hard, replicas: &[StoredReplica]) -> Self {
+    pub(crate) fn of(hard: &Hard, run_id: RunId, replicas: &[StoredReplica]) -> Self {
         let ends = replicas
             .iter()
             .map(|replica| (replica.partition, replica.log_end))
             .collect();
         Self {
+            process: Process {
+                storage_id: hard.storage_id,
+                start: Start {
+                    boot: hard.boot,
+                    run_id,
+                },
+            },
             image: hard.accepted.clone(),
             ends,
         }

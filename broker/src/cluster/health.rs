@@ -182,6 +182,7 @@ impl HealthTask {
                 .disk_full
                 .contains(&self.parts.me),
             corrupt: !self.parts.store.corruption().partitions().is_empty(),
+            quarantined_bytes: self.parts.store.quarantined_bytes(),
             at_connection_limit: descriptors::is_at_limit(),
             unresponsive: self.parts.replicas.signals.unresponsive.borrow().clone(),
         }

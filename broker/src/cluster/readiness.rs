@@ -59,6 +59,7 @@ impl Broker {
     ///
     /// While the disk is full, the check ignores replicas that cannot grow, and its result is not
     /// final. Otherwise a cluster with full disks could not be restarted.
+    /// That exception does not apply while the files of a corrupt volume take up the space.
     fn caught_up(&self) -> Result<(), String> {
         let mut state = self
             .inner
@@ -68,7 +69,7 @@ impl Broker {
         let (Some(catch_up), Some(image)) = (state.as_mut(), self.image()) else {
             return Ok(());
         };
-        let full = self.inner.store.storage_full();
+        let full = self.inner.store.storage_full() && self.inner.store.quarantined_bytes() == 0;
         let reserve = self.inner.store.has_reserve();
         let can_grow = |topic: &TopicName| !full || (reserve && topic.as_str() == GROUPS_TOPIC);
         let behind: Vec<_> = image

@@ -168,6 +168,7 @@ fn cluster_administration() -> Vec<Route> {
             admin::brokers::drain => Administrator,
             admin::brokers::cancel_drain => Administrator,
         ),
+        route!(admin::brokers::discard_corrupt_data => Administrator),
         route!(admin::rebalance::forget_broker => Administrator),
         Route::described(vec![(admin::found_anew::routes(), Requires::Administrator)]),
         route!(

@@ -3,6 +3,7 @@
 //! is committed and has reached its own copy of the metadata.
 
 mod commands;
+pub(crate) mod discard;
 mod empty;
 
 use crate::service::Service;

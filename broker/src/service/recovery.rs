@@ -5,7 +5,9 @@ use crate::service::context::Context;
 use crate::service::describe::describe_broker;
 use crate::service::error::{ServiceResult, refusal};
 use pubsub_core::control::Refusal;
+use pubsub_core::control::image::Image;
 use pubsub_core::ids::{At, BrokerId};
+use pubsub_core::recovery::{Process, VolumeReport};
 use pubsub_core::wire::admin::{BrokerDescription, Remains, RemainsOfPartition};
 use std::collections::BTreeSet;
 use tokio::time::Instant;
@@ -15,7 +17,11 @@ impl Service {
     ///
     /// # Errors
     /// 401 or 403; 409 if this broker has no metadata or is not `broker_id`.
-    pub(crate) fn remains(&self, cx: &Context, broker_id: BrokerId) -> ServiceResult<Remains> {
+    pub(crate) fn remains(
+        &self,
+        cx: &Context,
+        broker_id: BrokerId,
+    ) -> ServiceResult<(Remains, VolumeReport)> {
         self.authorize_recovery(cx, broker_id)?;
         let Some(image) = self.broker.last_image() else {
             let detail = format!(
@@ -32,7 +38,7 @@ impl Service {
                 isr: entry.isr.clone(),
                 log_end: self.broker.last_end(at),
             });
-        Ok(Remains {
+        let remains = Remains {
             broker_id,
             controller_epoch: image.at.epoch,
             version: image.at.version,
@@ -43,7 +49,29 @@ impl Service {
                 .map(|entry| entry.api_base.clone())
                 .collect(),
             partitions: partitions.collect(),
-        })
+        };
+        Ok((remains, self.volume_report(&image)))
+    }
+
+    fn volume_report(&self, image: &Image) -> VolumeReport {
+        let logs = self.broker.inner.store.ranges().into_iter();
+        let mut log_ends: Vec<_> = logs.map(|(at, offsets)| (at, offsets.end)).collect();
+        log_ends.sort_unstable();
+
+        let registered = image.brokers.iter().map(|(id, entry)| {
+            let storage_id = entry.storage_id;
+            let start = entry.start();
+            (*id, Process { storage_id, start })
+        });
+        VolumeReport {
+            process: self.broker.inner.found.process,
+            log_ends,
+            registered: registered.collect(),
+            assignments: image
+                .partitions()
+                .map(|(at, _, entry)| (at, entry.replicas.clone()))
+                .collect(),
+        }
     }
 
     /// Makes this broker the only voter. Returns the version of the first cluster metadata that
@@ -80,7 +108,7 @@ impl Service {
 
     /// Checks that the caller is an administrator and that this broker is `broker`. The id is
     /// checked because a different broker may respond at the intended broker's address.
-    fn authorize_recovery(&self, cx: &Context, broker: BrokerId) -> ServiceResult<()> {
+    pub(super) fn authorize_recovery(&self, cx: &Context, broker: BrokerId) -> ServiceResult<()> {
         cx.may_administer()?;
         if broker == self.id {
             return Ok(());

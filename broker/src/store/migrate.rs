@@ -62,9 +62,9 @@ pub(super) fn resume(paths: &Paths) -> Result<(), OpenError> {
 pub(super) fn to_segments(paths: &Paths, old: Connection) -> Result<Connection, OpenError> {
     let next = next_path(paths);
     let segment = paths.segment(MIGRATED);
-    if let Some(id) = paths.segment_files()?.first() {
+    if let Some(unknown) = paths.first_with_content(paths.segment_files()?) {
         return Err(OpenError::OtherTimes {
-            meta: paths.segment(*id),
+            meta: unknown,
             records: paths.records.clone(),
         });
     }

@@ -104,6 +104,7 @@ fn open_locked(
         space,
         key_index,
     };
+    store.measure_quarantine();
     Ok(Opened {
         hard: meta.hard().clone(),
         meta,

@@ -1,11 +1,13 @@
 //! Moving the files of a corrupt volume into a subdirectory, so that the broker starts as if on a
-//! new volume.
+//! new volume, and deleting them later.
 
+use super::Store;
 use super::error::OpenError;
 use super::meta::Copies;
 use super::volume::{self, Paths, SQLITE_FILES, VolumeLock, io, suffixed, sync_directory};
 use pubsub_core::control::Hard;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 
 /// The name prefix of a quarantine directory. A timestamp follows it.
 const PREFIX: &str = "corrupt-";
@@ -89,13 +91,81 @@ fn move_files(paths: &Paths) -> Result<PathBuf, OpenError> {
     sync(&paths.dir).map(|()| finished)
 }
 
-/// Counts the directories with the files of corrupt volumes.
-pub(super) fn count(paths: &Paths) -> usize {
-    let entries = std::fs::read_dir(&paths.dir)
-        .into_iter()
-        .flatten()
-        .flatten();
-    entries
-        .filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX))
-        .count()
+impl Store {
+    /// Returns the size of the files of corrupt volumes, as last measured.
+    pub(crate) fn quarantined_bytes(&self) -> u64 {
+        self.space.quarantined_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Measures the files of corrupt volumes, and returns the number of those volumes. This call
+    /// blocks the thread on disk access.
+    pub(crate) fn measure_quarantine(&self) -> usize {
+        let directories = directories(&self.shared.segments.paths);
+        let bytes = directories.iter().map(|dir| size(dir)).sum();
+        self.space.quarantined_bytes.store(bytes, Ordering::Relaxed);
+        directories.len()
+    }
+
+    /// Returns whether the files of corrupt volumes leave too little space for a copy of their size.
+    pub(crate) fn is_crowded_by_quarantine(&self) -> bool {
+        let old_bytes = self.quarantined_bytes();
+        let fits = || {
+            let to_copy = old_bytes.saturating_sub(self.stats().file_bytes);
+            self.free_bytes() >= to_copy.saturating_add(self.space.free_bytes_min())
+        };
+        old_bytes > 0 && (self.storage_full() || !fits())
+    }
+
+    /// Deletes the files of corrupt volumes.
+    ///
+    /// # Errors
+    /// An operating system error. Some files may have been deleted.
+    pub(crate) async fn delete_quarantine(&self) -> std::io::Result<()> {
+        let store = self.clone();
+        let deleting = tokio::task::spawn_blocking(move || {
+            for dir in directories(&store.shared.segments.paths) {
+                delete(&dir)?;
+                tracing::warn!(directory = %dir.display(), "the files of a corrupt volume were deleted");
+            }
+            // Readiness must not see a disk that is still full, but no longer has these files.
+            store.space.ask();
+            store.measure_quarantine();
+            Ok(())
+        });
+        deleting.await?
+    }
+}
+
+/// Returns the quarantine directories, except those that an administrator has renamed.
+fn directories(paths: &Paths) -> Vec<PathBuf> {
+    let is_ours = |entry: &std::fs::DirEntry| {
+        let name = entry.file_name();
+        let time = name.to_str().and_then(|name| name.strip_prefix(PREFIX));
+        time.is_some_and(|time| time.parse::<i64>().is_ok())
+            && entry.file_type().is_ok_and(|kind| kind.is_dir())
+    };
+    let entries = paths.dir.read_dir().into_iter().flatten().flatten();
+    entries.filter(is_ours).map(|entry| entry.path()).collect()
+}
+
+fn size(dir: &Path) -> u64 {
+    let entries = dir.read_dir().into_iter().flatten().flatten();
+    let sizes = entries.map(|entry| match entry.metadata() {
+        Ok(found) if found.is_dir() => size(&entry.path()),
+        found => found.map_or(0, |file| file.len()),
+    });
+    sizes.sum()
+}
+
+/// Deletes a directory with its contents. The simulation does not see what `remove_dir_all` frees.
+fn delete(dir: &Path) -> std::io::Result<()> {
+    for entry in dir.read_dir()? {
+        let entry = entry?;
+        match entry.file_type()?.is_dir() {
+            true => delete(&entry.path())?,
+            false => std::fs::remove_file(entry.path())?,
+        }
+    }
+    sync_directory(dir)?;
+    std::fs::remove_dir(dir)
 }

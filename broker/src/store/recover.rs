@@ -255,9 +255,9 @@ pub(super) fn check_segments(
             }
         }
     }
-    match files.first() {
+    match paths.first_with_content(files) {
         Some(unknown) => Err(OpenError::OtherTimes {
-            meta: paths.segment(*unknown),
+            meta: unknown,
             records: paths.records.clone(),
         }),
         None => Ok(()),

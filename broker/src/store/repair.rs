@@ -176,6 +176,24 @@ impl Store {
         Ok(is_done.then_some(repaired))
     }
 
+    /// Rewrites the extent that contains `offset` with whatever `fetch` returns for its corrupt
+    /// batches, which may be gaps. The log must have neither compaction nor transactions. It gets a
+    /// new [version](Store::version). Returns false in the cases in which a repair returns `None`.
+    ///
+    /// # Errors
+    /// Fails like [`Store::repair`].
+    pub(crate) async fn patch<F: Future<Output = Vec<Batch>>>(
+        &self,
+        partition: TopicPartition,
+        offset: Offset,
+        fetch: impl Fn(Offset) -> F,
+    ) -> Result<bool, StoreError> {
+        match self.collect(partition, offset, 0, &fetch).await? {
+            Some(piece) => self.install(partition, piece, Scope::EndOfCopy).await,
+            None => Ok(false),
+        }
+    }
+
     /// Replaces all committed batches with those of the other replica. The offset range `last` is
     /// replaced after all others.
     async fn copy_log<F: Future<Output = Vec<Batch>>>(

@@ -97,14 +97,17 @@ impl Paths {
                 })
                 .collect()
         });
-        let mut numbers: BTreeSet<i64> = numbers.map_err(io("list", &self.segments))?;
+        numbers.map_err(io("list", &self.segments))
+    }
 
-        // `sqlite3` leaves an empty file for a mistyped name. That says nothing about the catalog.
-        numbers.retain(|id| match std::fs::metadata(self.segment(*id)) {
+    /// Returns the first of these segments whose file has content. `sqlite3` leaves an empty file
+    /// for a mistyped name, which says nothing about the catalog.
+    pub(super) fn first_with_content(&self, segments: BTreeSet<i64>) -> Option<PathBuf> {
+        let mut files = segments.into_iter().map(|id| self.segment(id));
+        files.find(|path| match std::fs::metadata(path) {
             Ok(file) => file.len() > 0,
             Err(error) => error.kind() != std::io::ErrorKind::NotFound,
-        });
-        Ok(numbers)
+        })
     }
 }
 
@@ -311,6 +314,8 @@ pub(crate) struct Space {
     pub(super) is_backlogged: AtomicBool,
     /// Whether the head is full and cannot be flushed for lack of disk space.
     is_blocked: AtomicBool,
+    /// The size of the files that remain of corrupt volumes.
+    pub(super) quarantined_bytes: AtomicU64,
     free_bytes_min: Option<u64>,
 }
 
@@ -333,13 +338,14 @@ impl Space {
             reusable: AtomicU64::new(0),
             is_backlogged: AtomicBool::new(false),
             is_blocked: AtomicBool::new(false),
+            quarantined_bytes: AtomicU64::new(0),
             free_bytes_min,
         };
         space.ask();
         space
     }
 
-    fn ask(&self) {
+    pub(super) fn ask(&self) {
         // A failed query keeps the previous values. If the disk has a real problem, the next write
         // reports it.
         if let Ok(stat) = rustix::fs::statvfs(&self.dir) {

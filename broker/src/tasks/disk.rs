@@ -77,7 +77,7 @@ pub(crate) async fn save_and_report(
             }
             let volume = store.clone();
             if let Ok(count) =
-                tokio::task::spawn_blocking(move || volume.quarantined_volumes()).await
+                tokio::task::spawn_blocking(move || volume.measure_quarantine()).await
             {
                 broker
                     .inner

@@ -45,7 +45,7 @@ impl Rejoin {
     ///
     /// # Errors
     /// Fails with the reason why the volume must be kept.
-    pub(crate) async fn await_coverage(self, hard: &Hard) -> anyhow::Result<()> {
+    pub(crate) async fn await_coverage(&self, hard: &Hard) -> anyhow::Result<()> {
         let from = hard.broker_id;
         let cluster = hard
             .cluster_id

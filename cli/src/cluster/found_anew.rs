@@ -8,9 +8,11 @@ use crate::output::{OutputArgs, table};
 use clap::Args;
 use futures::future::join_all;
 use pubsub_client::Client;
+use pubsub_client::transport::Request;
 use pubsub_core::ids::BrokerId;
+use pubsub_core::recovery::VolumeReport;
 use pubsub_core::wire::admin::{ControllerDescription, Remains, RemainsOfPartition};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -50,9 +52,28 @@ pub(crate) struct FoundAnewArgs {
 }
 
 /// A broker that still has the cluster's metadata.
+#[derive(Deserialize)]
 struct Survivor {
+    #[serde(skip)]
     address: String,
+    #[serde(flatten)]
     has: Remains,
+    /// Brokers up to version 0.4.0 do not report this.
+    volume: Option<VolumeReport>,
+}
+
+impl Survivor {
+    /// Returns whether `other` stays in its ISRs if the cluster is recovered from this broker.
+    fn trusts(&self, other: &Self) -> bool {
+        let volumes = self.volume.as_ref().zip(other.volume.as_ref());
+        volumes.is_none_or(|(own, its)| own.trusts(other.has.broker_id, its.process))
+    }
+
+    /// Returns whether broker `id` has not registered since `earlier` was reported.
+    fn has_same_process(&self, earlier: &Self, id: BrokerId) -> bool {
+        let volumes = self.volume.as_ref().zip(earlier.volume.as_ref());
+        volumes.is_some_and(|(now, then)| now.registered.get(&id) == then.registered.get(&id))
+    }
 }
 
 /// The recovery plan: which surviving broker becomes the only voter, and which data will be
@@ -62,7 +83,7 @@ struct Plan {
     /// The broker that becomes the only voter.
     broker: BrokerId,
     address: String,
-    /// The voters that did not respond, or that no longer have the cluster's metadata.
+    /// The voters that did not respond, or that run on a new volume or an old copy.
     lost: Vec<BrokerId>,
     /// Partitions without a surviving in-sync replica.
     incomplete: Vec<Incomplete>,
@@ -83,7 +104,8 @@ struct Incomplete {
 /// the lost voters with `--lost`.
 pub(super) async fn run(args: FoundAnewArgs) -> Result<(), Failure> {
     let client = args.connection.client(RETRY_DEADLINE).await?;
-    let mut plan = plan(&survivors(&client).await?)?;
+    let survivors = survivors(&client).await?;
+    let mut plan = plan(&survivors)?;
     if args.lost.is_empty() {
         args.output.print(&plan, shown);
         return Ok(());
@@ -94,7 +116,7 @@ pub(super) async fn run(args: FoundAnewArgs) -> Result<(), Failure> {
         .map_err(|error| Failure::local(error.to_string()))?;
     heir.admin().recover(plan.broker, lost).await?;
     plan.founded = true;
-    plan.incomplete = give_leaders(&heir, plan.incomplete).await?;
+    plan.incomplete = give_leaders(&heir, &survivors, plan.incomplete).await?;
     args.output.print(&plan, shown);
     Ok(())
 }
@@ -139,18 +161,23 @@ async fn survivor(client: &Client, address: &str) -> Result<Option<Survivor>, Fa
             Failure::local(text).hint("`pubsub cluster status` shows which brokers are down")
         );
     }
-    // Use the route's older name, because brokers of every release support it.
-    let path = format!("/admin/brokers/{}/found-anew", controller.broker_id);
-    let has = only.json(once(&path)).await.ok();
-    Ok(has.map(|has| Survivor {
+    let found = only
+        .json(once(&state_path(controller.broker_id)))
+        .await
+        .ok();
+    Ok(found.map(|found| Survivor {
         address: address.to_owned(),
-        has,
+        ..found
     }))
 }
 
-/// Chooses the survivor with the newest metadata, and finds the partitions that have no in-sync
-/// replica on any survivor.
-fn plan(survivors: &[Survivor]) -> Result<Plan, Failure> {
+/// Returns the route's older name, because brokers of every release support it.
+fn state_path(broker: BrokerId) -> String {
+    format!("/admin/brokers/{broker}/found-anew")
+}
+
+/// Chooses the survivor with the newest metadata.
+fn choose_heir(survivors: &[Survivor]) -> Result<&Survivor, Failure> {
     let newest = |survivor: &&Survivor| {
         (
             survivor.has.controller_epoch,
@@ -158,19 +185,25 @@ fn plan(survivors: &[Survivor]) -> Result<Plan, Failure> {
             survivor.has.broker_id,
         )
     };
-    let heir = survivors.iter().max_by_key(newest).ok_or_else(|| {
+    survivors.iter().max_by_key(newest).ok_or_else(|| {
         Failure::unreached("no responding broker has the cluster's metadata")
             .hint("start the brokers that kept their volumes, and name them with --brokers")
-    })?;
+    })
+}
+
+/// Finds the partitions that will have no in-sync replica after the recovery.
+fn plan(survivors: &[Survivor]) -> Result<Plan, Failure> {
+    let heir = choose_heir(survivors)?;
     let left: BTreeSet<_> = survivors
         .iter()
+        .filter(|survivor| heir.trusts(survivor))
         .map(|survivor| survivor.has.broker_id)
         .collect();
     let incomplete = heir.has.partitions.iter().enumerate();
     let incomplete =
         incomplete.filter(|(_, partition)| !partition.isr.iter().any(|id| left.contains(id)));
     let incomplete = incomplete.map(|(index, partition)| {
-        let best = longest(survivors, index, partition);
+        let best = longest(survivors, heir, index, partition);
         Incomplete {
             topic: partition.topic.clone(),
             partition: partition.partition,
@@ -198,12 +231,25 @@ fn plan(survivors: &[Survivor]) -> Result<Plan, Failure> {
 /// checked first, to avoid searching the list.
 fn longest(
     survivors: &[Survivor],
+    heir: &Survivor,
     index: usize,
     of: &RemainsOfPartition,
 ) -> Option<(u64, BrokerId)> {
     let same =
         |known: &&RemainsOfPartition| (&known.topic, known.partition) == (&of.topic, of.partition);
+    let assignment = heir
+        .volume
+        .as_ref()
+        .and_then(|it| it.assignments.get(index));
     let copies = survivors.iter().filter_map(|survivor| {
+        // An old copy may hold a replica that has moved since, or another topic with this name.
+        if let Some(((partition, replicas), volume)) = assignment.zip(survivor.volume.as_ref()) {
+            let id = survivor.has.broker_id;
+            return replicas
+                .contains(&id)
+                .then_some((volume.log_end(*partition)?, id));
+        }
+
         let known = &survivor.has.partitions;
         let found = known
             .get(index)
@@ -218,10 +264,20 @@ fn longest(
 /// Returns the partitions that still have no leader.
 async fn give_leaders(
     heir: &Client,
+    survivors: &[Survivor],
     mut open: Vec<Incomplete>,
 ) -> Result<Vec<Incomplete>, Failure> {
     let until = Instant::now() + LEADERS_WITHIN;
+    let before = choose_heir(survivors)?;
     loop {
+        // At first, the metadata still names the lost processes as live leaders.
+        let request = Request::get(state_path(before.has.broker_id));
+        let now: Survivor = heir.transport().json(request).await?;
+        let is_lost = |id| {
+            let is_intact = |it: &Survivor| it.has.broker_id == id && before.trusts(it);
+            now.has_same_process(before, id) && !survivors.iter().any(is_intact)
+        };
+
         let topics = heir.admin().topics(true).await?.topics;
         open.retain(|wanted| {
             let topic = topics.iter().find(|topic| topic.name == wanted.topic);
@@ -231,7 +287,8 @@ async fn give_leaders(
                     .iter()
                     .find(|partition| partition.id == wanted.partition);
                 let leader = partition.and_then(|partition| partition.leader);
-                leader.is_none_or(|leader| !topic.alive_brokers.contains(&leader))
+                leader
+                    .is_none_or(|leader| is_lost(leader) || !topic.alive_brokers.contains(&leader))
             })
         });
         if open.is_empty() || Instant::now() >= until {
@@ -339,6 +396,7 @@ mod tests {
         };
         Survivor {
             address: format!("http://b{id}"),
+            volume: None,
             has,
         }
     }

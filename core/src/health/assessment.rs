@@ -10,6 +10,8 @@ use std::fmt;
 pub struct Assessment {
     /// The current faults.
     pub faults: BTreeSet<Fault>,
+    /// The brokers that still have the files of a corrupt volume, with the size of those files.
+    pub quarantined_bytes: BTreeMap<BrokerId, u64>,
     /// Brokers that are, or recently were, far slower than their peers. Such a broker remains a
     /// partition's leader or ISR member only if the partition cannot do without it.
     pub impaired: BTreeSet<BrokerId>,
@@ -146,7 +148,11 @@ impl fmt::Display for Fault {
             }
             Cause::DiskFull => write!(f, "the disk of broker {id} is full"),
             Cause::CorruptData => {
-                write!(f, "broker {id} holds corrupt data that is not repaired yet")
+                write!(
+                    f,
+                    "broker {id} holds corrupt data that is not repaired yet; if groups or delayed \
+                     records stay blocked, see `pubsub cluster discard {id}`"
+                )
             }
             Cause::CpuStarved => write!(
                 f,

@@ -22,6 +22,8 @@ pub struct Report {
     pub(super) unfinished_ms: u64,
     pub(super) disk_full: bool,
     pub(super) corrupt: bool,
+    #[serde(default)]
+    pub(super) quarantined_bytes: u64,
     pub(super) at_connection_limit: bool,
     /// The peers that the broker does not hear from, or cannot replicate to.
     pub(super) unreachable: BTreeSet<BrokerId>,

@@ -405,6 +405,12 @@ fn of_administrators() -> Vec<Operation> {
             None,
         ),
         (
+            "POST /admin/brokers/{broker}/discard",
+            "POST /admin/brokers/1/discard",
+            None,
+            None,
+        ),
+        (
             "GET /admin/brokers/{broker}/recover",
             "GET /admin/brokers/1/recover",
             None,

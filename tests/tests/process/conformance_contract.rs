@@ -1650,6 +1650,12 @@ impl World {
                 "/admin/brokers/1/drain",
                 large.clone(),
             ),
+            send(
+                "POST /admin/brokers/{broker}/discard",
+                "BODY_TOO_LARGE",
+                "/admin/brokers/1/discard",
+                large.clone(),
+            ),
             case(keep, "200", "/admin/brokers/1/drain"),
             case(keep, "UNKNOWN_BROKER", "/admin/brokers/99/drain"),
             case(keep, "VALIDATION_FAILED", "/admin/brokers/x/drain"),
@@ -1704,6 +1710,16 @@ impl World {
                 "GET /admin/brokers/{broker}/load",
                 "VALIDATION_FAILED",
                 "/admin/brokers/x/load",
+            ),
+            case(
+                "POST /admin/brokers/{broker}/discard",
+                "200",
+                "/admin/brokers/1/discard",
+            ),
+            case(
+                "POST /admin/brokers/{broker}/discard",
+                "CONFLICT",
+                "/admin/brokers/99/discard",
             ),
             case(
                 "GET /admin/brokers/{broker}/recover",

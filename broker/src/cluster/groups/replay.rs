@@ -27,6 +27,11 @@ pub(super) async fn load(
     partition: TopicPartition,
     leader_epoch: LeaderEpoch,
 ) -> Option<Groups> {
+    // The replay would fail, and each attempt would add a barrier to the log.
+    if store.corruption().affects(partition) {
+        return None;
+    }
+
     let mut view = loop {
         match replicas.view(partition) {
             Some(view) => break view,

@@ -1,10 +1,12 @@
-//! Routes that let an administrator drain brokers and change partition leaders.
+//! Routes that let an administrator drain brokers, discard their corrupt data and change partition leaders.
 
 use super::{Admin, answer, broker_in_path};
 use crate::http::serve::{App, Segments, Whole};
+use crate::service::admin::discard::{CorruptData, Discard};
 use crate::service::admin::named;
 use crate::service::describe::describe_broker;
 use crate::service::error::{ServiceResult, refusal};
+use axum::Json;
 use axum::extract::State;
 use axum::response::Response;
 use pubsub_core::control::Refusal;
@@ -58,6 +60,39 @@ async fn set_draining(
         applied.at,
         described.ok_or_else(|| refusal(&Refusal::BrokerNotFound { broker }))?,
     ))
+}
+
+/// Reports a broker's corrupt data, and discards it on request.
+///
+/// Without `files` and `batches`, nothing is changed.
+#[utoipa::path(
+    post, path = "/admin/brokers/{broker}/discard", tag = "admin",
+    params(
+        ("broker" = u32, Path, description = "The broker's id. Send the request directly to that broker"),
+        ("files" = Option<bool>, Query, description = "Delete the `corrupt-TIME/` directories"),
+        ("batches" = Option<bool>, Query, description = "Skip the batches of internal topics that no replica \
+            can read: the group state and delayed records in them are LOST"),
+    ),
+    responses(
+        (status = 200, description = "The corrupt data that was found", body = CorruptData),
+        (status = 409, description = "CONFLICT: the id in the path is not this broker's id, or the other \
+            replicas do not confirm that the data is useless", body = Problem),
+    )
+)]
+pub(crate) async fn discard_corrupt_data(
+    State(app): State<App>,
+    Segments(broker): Segments<String>,
+    whole: Whole,
+) -> ServiceResult<Json<CorruptData>> {
+    let (admin, discard) = Admin::with(app, whole, |query| Discard {
+        files: query.flag("files"),
+        batches: query.flag("batches"),
+    })?;
+    let broker = broker_in_path(&broker)?;
+    let found = admin
+        .app
+        .discard_corrupt(&admin.whole.cx, broker, discard, admin.deadline);
+    found.await.map(Json)
 }
 
 /// Moves leadership to the preferred replica, if it is in sync, or to the specified broker.

@@ -7,16 +7,29 @@ use crate::service::error::ServiceResult;
 use axum::Json;
 use axum::extract::State;
 use axum::response::Response;
+use pubsub_core::recovery::VolumeReport;
 use pubsub_core::wire::admin::{BrokerDescription, FoundAnewRequest, Remains};
 use pubsub_core::wire::error::Problem;
+use serde::Serialize;
+use utoipa::ToSchema;
 use utoipa_axum::router::UtoipaMethodRouter;
+
+/// The metadata and replicas that a broker still has.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct RecoveryState {
+    #[serde(flatten)]
+    remains: Remains,
+    /// Details for `pubsub cluster recover`, which may change between releases.
+    #[schema(value_type = serde_json::Value)]
+    volume: VolumeReport,
+}
 
 /// Returns the metadata and replicas that this broker still has, even if it cannot join its cluster.
 #[utoipa::path(
     get, path = "/admin/brokers/{broker}/recover", tag = "admin",
     params(("broker" = u32, Path, description = "The broker's id. Send the request directly to that broker")),
     responses(
-        (status = 200, description = "The broker's newest metadata, and the replicas that it holds", body = Remains),
+        (status = 200, description = "The broker's newest metadata, and the replicas that it holds", body = RecoveryState),
         (status = 409, description = "CONFLICT: the id in the path is not this broker's id, or this broker \
             has no cluster metadata", body = Problem),
     )
@@ -25,8 +38,9 @@ pub(crate) async fn recovery_state(
     State(app): State<App>,
     Segments(broker): Segments<String>,
     call: Call,
-) -> ServiceResult<Json<Remains>> {
-    app.remains(&call.cx, broker_in_path(&broker)?).map(Json)
+) -> ServiceResult<Json<RecoveryState>> {
+    let (remains, volume) = app.remains(&call.cx, broker_in_path(&broker)?)?;
+    Ok(Json(RecoveryState { remains, volume }))
 }
 
 /// Recovers the cluster after a majority of the voters permanently lost their volumes.

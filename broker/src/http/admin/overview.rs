@@ -84,7 +84,7 @@ pub(crate) struct Health {
     /// What is wrong with single brokers and links.
     pub(crate) faults: Vec<BrokerFault>,
     /// A sentence for each fault, lost vote, broker that partitions wait for, and node that runs several
-    /// voting brokers, and for too few voters and expiring certificates. The last three do not affect `status`.
+    /// voting brokers, and for too few voters, expiring certificates and the files of corrupt volumes. The last four do not affect `status`.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -186,6 +186,7 @@ impl Health {
         let certificates = monitor.certificates();
         let warnings = warnings
             .chain(awaited_brokers(image))
+            .chain(assessment.quarantined_bytes.iter().map(quarantine_warning))
             .chain(mirror_warnings(image).take(named_max))
             .chain(risks.warnings())
             .chain(certificates.iter().filter_map(|expiry| expiry.warning(now)))
@@ -209,6 +210,14 @@ impl Health {
             warnings,
         }
     }
+}
+
+fn quarantine_warning((id, bytes): (&BrokerId, &u64)) -> String {
+    format!(
+        "broker {id} keeps {} MiB of a corrupt volume in corrupt-TIME/; check its disk, and run \
+         `pubsub cluster discard {id} --files`",
+        bytes.div_ceil(1 << 20)
+    )
 }
 
 fn mirror_warnings(image: &Image) -> impl Iterator<Item = String> {

@@ -8,6 +8,7 @@ use crate::cluster::replicas::OnlyIf;
 use crate::service::Service;
 use crate::service::delayed::read::{READ_BYTES, read};
 use crate::service::topics::Topic;
+use crate::store::LogVersion;
 use pubsub_core::Mono;
 use pubsub_core::control::image::Image;
 use pubsub_core::delay::listing::Summary;
@@ -68,6 +69,8 @@ struct Scheduler {
     images: watch::Receiver<Option<Arc<Image>>>,
     /// All records below this offset have been applied to `delays`.
     learned: Offset,
+    /// Changes when corrupt records are discarded, which `delays` may still wait for.
+    version: LogVersion,
     under_way: TaskTracker,
     ended: mpsc::Receiver<(TopicPartition, Outcome)>,
     to_self: mpsc::Sender<(TopicPartition, Outcome)>,
@@ -87,6 +90,13 @@ impl Scheduler {
     /// started.
     async fn load(service: &Service, led: Led, under_way: &TaskTracker) -> Option<Self> {
         let (partition, leader_epoch) = led;
+        let store = &service.cluster_layer().inner.store;
+        let version = store.version(partition);
+        // The replay would fail, and each attempt would add a barrier to the log.
+        if store.corruption().affects(partition) {
+            return None;
+        }
+
         let mut view = service.cluster_layer().view(partition)?;
         let log_start = view
             .wait_for(|view| leads(view, leader_epoch))
@@ -104,6 +114,7 @@ impl Scheduler {
             view,
             images: service.cluster_layer().images(),
             learned: log_start,
+            version,
             under_way: under_way.clone(),
             ended,
             to_self,
@@ -154,7 +165,8 @@ impl Scheduler {
     async fn run(&mut self) -> Option<()> {
         loop {
             let view = self.view.borrow_and_update().clone();
-            if !leads(&view, self.led.1) {
+            let version = self.service.cluster_layer().inner.store.version(self.led.0);
+            if !leads(&view, self.led.1) || version != self.version {
                 return None;
             }
             // Process all finished deliveries before the next step. The step can then start the

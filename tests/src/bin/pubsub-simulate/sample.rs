@@ -90,6 +90,10 @@ const EXEMPT: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "It needs corruption that cannot be repaired, or only deletes unused files",
+        &["POST /admin/brokers/{broker}/discard"],
+    ),
+    (
         "It refuses voters, and every broker of a plan is one",
         &["DELETE /admin/brokers/{broker}"],
     ),

@@ -328,6 +328,8 @@ fn cluster() -> Vec<Row> {
                 .instead("GET /admin/brokers/{via}/recover"),
             admin("GET /admin/brokers/{broker}/found-anew")
                 .instead("GET /admin/brokers/{via}/found-anew"),
+            admin("POST /admin/brokers/{broker}/discard")
+                .instead("POST /admin/brokers/{via}/discard"),
             admin("GET /admin/account-keys"),
             admin("DELETE /admin/rebalance"),
             admin("DELETE /admin/brokers/{broker}").instead("DELETE /admin/brokers/9"),

@@ -1,0 +1,315 @@
+//! Giving up corrupt data: the files of a replaced volume, and batches of internal topics of which
+//! no replica has an intact copy. Both are decided by reading the other replicas now.
+
+use crate::service::Service;
+use crate::service::backup::records::page_at;
+use crate::service::context::Context;
+use crate::service::error::{ServiceError, ServiceResult, internal, unavailable, unreadable};
+use bytes::{Buf, Bytes};
+use pubsub_core::control::image::PartitionEntry;
+use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
+use pubsub_core::record::Batch;
+use pubsub_core::wire::error::ProblemCode;
+use serde::Serialize;
+use std::ops::Range;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout_at};
+use utoipa::ToSchema;
+
+/// The number of bytes to read from a local replica at a time.
+const PAGE_BYTES: usize = 1 << 20;
+/// How often, and at which interval, records are requested again until they are committed.
+const STALLS_MAX: u32 = 20;
+const STALL_PAUSE: Duration = Duration::from_millis(500);
+
+/// The kinds of corrupt data to give up.
+#[derive(Clone, Copy)]
+pub(crate) struct Discard {
+    pub(crate) files: bool,
+    pub(crate) batches: bool,
+}
+
+/// The corrupt data that a broker had before the request.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct CorruptData {
+    /// The size of its `corrupt-TIME/` directories.
+    file_bytes: u64,
+    /// Why those directories cannot be deleted now, if they cannot.
+    files_needed: Option<String>,
+    /// The ranges of internal topics that no replica can read.
+    lost: Vec<LostRange>,
+}
+
+/// Offsets of which no replica has an intact copy.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct LostRange {
+    /// `__groups` or `__later`.
+    topic: String,
+    /// The partition's index.
+    partition: u32,
+    /// The first offset.
+    start: u64,
+    /// The offset after the last one.
+    end: u64,
+}
+
+/// What the in-sync replicas have from some offset on.
+enum Found {
+    Intact { batches: Bytes, end: Offset },
+    Lost { end: Offset },
+}
+
+impl Service {
+    /// Reports this broker's corrupt data, and gives up the kinds that `discard` names.
+    ///
+    /// # Errors
+    /// 401 or 403; 409 if this broker is not `broker`, or the other replicas do not confirm.
+    pub(crate) async fn discard_corrupt(
+        &self,
+        cx: &Context,
+        broker: BrokerId,
+        discard: Discard,
+        deadline: Instant,
+    ) -> ServiceResult<CorruptData> {
+        self.image().await?;
+        self.authorize_recovery(cx, broker)?;
+
+        let outcome = timeout_at(deadline, self.find_and_discard(discard))
+            .await
+            .unwrap_or_else(|_| {
+                Err(
+                    unavailable("the replicas could not be read within `timeout_ms`")
+                        .perhaps_done(),
+                )
+            });
+        if discard.files || discard.batches {
+            cx.audit(
+                "cluster.discard",
+                &broker.to_string(),
+                outcome.as_ref().err(),
+            );
+        }
+        outcome
+    }
+
+    async fn find_and_discard(&self, discard: Discard) -> ServiceResult<CorruptData> {
+        let store = &self.broker.inner.store;
+        let image = self.image().await?;
+        let mut lost = Vec::new();
+        for (at, topic, entry) in image.partitions() {
+            if !topic.name.is_internal() || !store.corruption().affects(at) {
+                continue;
+            }
+            let name = format!("{}/{}", topic.name, at.partition);
+            if let Some(down) = entry.replicas.iter().find(|id| !image.is_alive(**id)) {
+                return Err(conflict(format!(
+                    "broker {down} may have an intact copy of {name}: start it, with an empty volume if its own is lost"
+                )));
+            }
+            let ranges = self.lost_ranges(at, entry).await.map_err(|error| {
+                conflict(format!(
+                    "the replicas of {name} could not be checked: {error}"
+                ))
+            })?;
+            for Range { start, end } in ranges {
+                if discard.batches {
+                    self.discard_batches(at, entry, start).await?;
+                    tracing::warn!(
+                        partition = name,
+                        start,
+                        end,
+                        "corrupt records were discarded"
+                    );
+                }
+                lost.push(LostRange {
+                    topic: topic.name.to_string(),
+                    partition: at.partition,
+                    start,
+                    end,
+                });
+            }
+        }
+
+        let file_bytes = store.quarantined_bytes();
+        let mut files_needed = None;
+        if file_bytes > 0 && discard.files {
+            self.discard_files().await?;
+        } else if file_bytes > 0 {
+            files_needed = self.confirm_copies().await.err().map(|it| it.to_string());
+        }
+        Ok(CorruptData {
+            file_bytes,
+            files_needed,
+            lost,
+        })
+    }
+
+    /// Deletes the files of corrupt volumes, once all their partitions have an intact copy.
+    ///
+    /// # Errors
+    /// 409 if that is not confirmed; nothing was deleted.
+    pub(crate) async fn discard_files(&self) -> ServiceResult<()> {
+        self.confirm_copies().await?;
+        let deleted = self.broker.inner.store.delete_quarantine().await;
+        deleted.map_err(|error| internal("delete the files of a corrupt volume", &error))
+    }
+
+    /// Checks that each of this broker's partitions is either copied again, or readable in full at
+    /// its leader. Being in sync is not enough for another broker, which may not have found its own
+    /// corruption yet.
+    async fn confirm_copies(&self) -> ServiceResult<()> {
+        // Until then, the ISRs are about the old volume.
+        if !self.broker.status().registered {
+            return Err(conflict("this broker has not rejoined the cluster yet"));
+        }
+
+        let image = self.image().await?;
+        let corruption = self.broker.inner.store.corruption();
+        let mut read = Vec::new();
+        for (at, topic, entry) in image.partitions() {
+            let is_copied = entry.isr.contains(&self.id) && !corruption.affects(at);
+            if is_copied || !entry.replicas.contains(&self.id) {
+                continue;
+            }
+            let unconfirmed = |reason: String| {
+                conflict(format!(
+                    "no intact copy of {}/{} is confirmed: {reason}",
+                    topic.name, at.partition
+                ))
+            };
+            let leader = entry
+                .leader
+                .ok_or_else(|| unconfirmed("it has no leader".to_owned()))?;
+            self.read_through(leader, at)
+                .await
+                .map_err(|error| unconfirmed(error.to_string()))?;
+            read.push((at, leader));
+        }
+
+        // Reading may have taken hours.
+        let image = self.image().await?;
+        for (at, holder) in read {
+            let has_left = image
+                .partition(at)
+                .is_some_and(|entry| !entry.isr.contains(&holder));
+            if has_left || !image.is_alive(holder) {
+                return Err(conflict(format!("broker {holder} is no longer in sync")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads all records that a replica has now.
+    async fn read_through(
+        &self,
+        replica: BrokerId,
+        partition: TopicPartition,
+    ) -> ServiceResult<()> {
+        let page = |from| page_at(self, replica, partition, from, PAGE_BYTES);
+        let (first, _) = page(0).await?;
+        let mut at = first.next;
+        let mut stalls = 0;
+        while at < first.log_end {
+            let (head, _) = page(at).await?;
+            if head.next == at {
+                stalls += 1;
+                if stalls > STALLS_MAX {
+                    return Err(unavailable(format!("offset {at} is not committed yet")));
+                }
+                sleep(STALL_PAUSE).await;
+            }
+            at = head.next;
+        }
+        Ok(())
+    }
+
+    async fn lost_ranges(
+        &self,
+        partition: TopicPartition,
+        entry: &PartitionEntry,
+    ) -> ServiceResult<Vec<Range<Offset>>> {
+        let (log, _) = page_at(self, self.id, partition, Offset::MAX, PAGE_BYTES).await?;
+        let mut lost = Vec::new();
+        let mut at = log.log_start;
+        while at < log.high_watermark {
+            at = match self.find_copy(partition, entry, at).await? {
+                Found::Intact { end, .. } => end,
+                Found::Lost { end } => {
+                    lost.push(at..end);
+                    end
+                }
+            };
+        }
+        Ok(lost)
+    }
+
+    /// Fails unless a replica returns records, or each reports that its own are corrupt.
+    async fn find_copy(
+        &self,
+        partition: TopicPartition,
+        entry: &PartitionEntry,
+        from: Offset,
+    ) -> ServiceResult<Found> {
+        let mut replicas = vec![self.id];
+        replicas.extend(entry.isr.iter().filter(|id| **id != self.id));
+
+        let mut end = Offset::MAX;
+        for replica in replicas {
+            match page_at(self, replica, partition, from, PAGE_BYTES).await {
+                Ok((head, batches)) if head.next > from => {
+                    return Ok(Found::Intact {
+                        batches,
+                        end: head.next,
+                    });
+                }
+                Ok(_) => return Err(unavailable(format!("broker {replica} is behind"))),
+                Err(error) => end = end.min(error.0.log_end.ok_or(error)?),
+            }
+        }
+        Ok(Found::Lost { end })
+    }
+
+    /// Replaces the lost batches in the extent of `offset` with gaps. The other replicas get those
+    /// gaps through their own repairs.
+    async fn discard_batches(
+        &self,
+        partition: TopicPartition,
+        entry: &PartitionEntry,
+        offset: Offset,
+    ) -> ServiceResult<()> {
+        let store = &self.broker.inner.store;
+        let epochs = &store
+            .epochs(partition)
+            .await
+            .map_err(|error| unreadable(&error))?;
+        let fetch = |from: Offset| async move {
+            let epoch = epochs.iter().rfind(|(_, start)| *start <= from);
+            match (self.find_copy(partition, entry, from).await, epoch) {
+                (Ok(Found::Intact { mut batches, .. }), _) => std::iter::from_fn(|| {
+                    let batch = Batch::decode(batches.clone()).ok()?;
+                    batches.advance(batch.bytes().len());
+                    Some(batch)
+                })
+                .collect(),
+                (Ok(Found::Lost { end }), Some((epoch, _))) => {
+                    let first = Batch::gaps(from..end).take(1);
+                    first.map(|gap| gap.placed(from, *epoch, 0)).collect()
+                }
+                (Ok(Found::Lost { .. }), None) | (Err(_), _) => Vec::new(),
+            }
+        };
+
+        match store.patch(partition, offset, fetch).await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(unavailable(
+                "the disk is full, or a replica changed meanwhile; try again",
+            )
+            .perhaps_done()),
+            Err(error) => Err(unreadable(&error)),
+        }
+    }
+}
+
+fn conflict(detail: impl Into<String>) -> ServiceError {
+    ServiceError::new(ProblemCode::Conflict, detail)
+}
