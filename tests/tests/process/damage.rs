@@ -1,9 +1,13 @@
 //! One broker's files are corrupted. No record is lost, and the broker recovers without
 //! intervention.
 
+mod full_disk;
 #[path = "../../../broker/src/store/tests/damage/inflict.rs"]
 mod inflict;
+mod lost_batches;
 mod lost_end;
+mod quarantine;
+mod recovery;
 mod sweep;
 
 use anyhow::{Context, ensure};
@@ -14,7 +18,6 @@ use pubsub_tests::cluster::topic::{Stored, Topic};
 use pubsub_tests::cluster::{Cluster, SMALL_SEGMENTS, Settings};
 use pubsub_tests::http::Http;
 use pubsub_tests::kafka::client::Client;
-use pubsub_tests::simulation::{self, DiskCommand};
 use serde_json::json;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -26,21 +29,59 @@ const FAST_SCRUBBER: (&str, &str) = ("PUBSUB_SCRUB_PERIOD", "1s");
 const SEGMENT_PAGE_BYTES: usize = 16 << 10;
 
 async fn start(brokers: u32, more: &[(&str, &str)]) -> Arc<Cluster> {
+    Arc::new(Cluster::ready(settings(brokers, more)).await)
+}
+
+/// Starts brokers whose disks can fill up or slow down. Returns `None` outside the simulation.
+async fn start_on_volumes(brokers: u32, more: &[(&str, &str)]) -> Option<Arc<Cluster>> {
+    if !pubsub_tests::simulation::is_active() {
+        eprintln!("skipped outside the simulation");
+        return None;
+    }
+    let settings = Settings {
+        volume_mib: Some(64),
+        ..settings(brokers, more)
+    };
+    Some(Arc::new(Cluster::ready(settings).await))
+}
+
+pub(crate) fn settings(brokers: u32, more: &[(&str, &str)]) -> Settings {
     let variables = more.iter().copied().chain([SMALL_SEGMENTS]);
     let environment = variables
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .collect();
-    let voters = (1..=brokers.min(3)).collect();
-    Arc::new(
-        Cluster::ready(Settings {
-            brokers,
-            voters,
-            kafka: true,
-            environment,
-            ..Settings::default()
-        })
-        .await,
-    )
+    Settings {
+        brokers,
+        voters: (1..=brokers.min(3)).collect(),
+        kafka: true,
+        environment,
+        ..Settings::default()
+    }
+}
+
+/// Runs a command, and returns what it printed: as an error, if it failed.
+async fn pubsub(cluster: &Cluster, line: &str) -> anyhow::Result<String> {
+    let mut command = tokio::process::Command::new(binary("pubsub"));
+    command
+        .args(line.split(' '))
+        .env_remove("BROKER_API")
+        .env("PUBSUB_BROKERS", cluster.urls().join(","));
+    let output = command.kill_on_drop(true).output().await?;
+    let printed = String::from_utf8([output.stdout, output.stderr].concat())?;
+    ensure!(output.status.success(), "{printed}");
+    Ok(printed)
+}
+
+/// Waits until the response to a request contains `text`.
+async fn await_text(cluster: &Cluster, id: u32, path: &str, text: &str) {
+    eventually(text, TIMEOUT, async || {
+        let response = Http::new()
+            .get(&format!("{}{path}", cluster.url(id)))
+            .await?;
+        ensure!(response.text().contains(text), "{response}");
+        Ok(())
+    })
+    .await;
 }
 
 /// Creates a topic that has a `retention_bytes` limit and a replica on every broker. Publishes 300
@@ -72,26 +113,6 @@ async fn empty_files_among_the_segments_are_no_corruption() {
     cluster.wait_ready().await;
     let (_, records) = orders(&cluster).await;
     assert_eq!(records.len(), 300);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_broker_starts_on_a_disk_without_free_bytes() {
-    if !simulation::is_active() {
-        return eprintln!("skipped outside the simulation");
-    }
-    let cluster = start(1, &[]).await;
-    let (topic, records) = orders(&cluster).await;
-    cluster.sigterm(1).await.unwrap();
-    // SQLite would free the space of these files before it needs any.
-    for entry in cluster.place(1).data.read_dir().unwrap().flatten() {
-        if entry.file_name().to_string_lossy().ends_with("-shm") {
-            std::fs::remove_file(entry.path()).unwrap();
-        }
-    }
-
-    simulation::disk(cluster.place(1).machine(), DiskCommand::FreeBytes(Some(0)));
-    cluster.start_broker(1);
-    assert_eq!(topic.equal_log(&[1]).await, records);
 }
 
 /// Restarts a broker that has exited, as Kubernetes or systemd would.
@@ -169,6 +190,26 @@ fn flip_size(data: &Path) {
         inflict::connect(&data.join("pubsub.sqlite")).execute(flip, []),
         Ok(1)
     );
+}
+
+/// Overwrites `text` in the segments. Returns whether they had it.
+pub(crate) fn overwrite(data: &Path, text: &str, new: &str) -> bool {
+    let mut is_found = false;
+    for path in inflict::files(data)
+        .iter()
+        .filter(|name| name.starts_with("segments"))
+        .map(|name| data.join(name))
+    {
+        let bytes = std::fs::read(&path).unwrap();
+        let file = std::fs::File::options().write(true).open(path).unwrap();
+        for (at, window) in (0..).zip(bytes.windows(text.len())) {
+            if window == text.as_bytes() {
+                file.write_all_at(new.as_bytes(), at).unwrap();
+                is_found = true;
+            }
+        }
+    }
+    is_found
 }
 
 /// Overwrites with zeros the segment page that contains `text`.

@@ -1,10 +1,12 @@
 //! Tests of backups that lack something, in a bucket and in a directory.
 
 use super::{World, call, done, failed, output, proxy, records, single_broker};
+use crate::damage;
 use object_store::ObjectStoreExt;
 use pubsub_core::backup::cursor;
 use pubsub_core::limits::GROUP_PARTITIONS;
 use pubsub_core::wire::client::partition_of_key;
+use pubsub_tests::cluster::Cluster;
 use serde_json::{Value, json};
 use std::process::Output;
 use std::sync::{Arc, Mutex};
@@ -225,4 +227,32 @@ async fn schemas_are_read_after_all_other_records() {
     let mut order = exports.lock().unwrap().clone();
     order.dedup();
     assert_eq!(order, [false, true]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn records_that_were_corrupt_are_in_the_next_backup_once_they_can_be_read() {
+    let world = World::with(Cluster::ready(damage::settings(1, &[]))).await;
+    world.create(json!({"name": "orders"})).await;
+    for text in ["before", "doomed"].into_iter().chain(["after"; 150]) {
+        world.publish("orders", 1, text).await;
+    }
+    let overwrite = async |text, new| {
+        world.cluster.kill9(1);
+        assert!(damage::overwrite(&world.cluster.place(1).data, text, new));
+        world.cluster.start_broker(1);
+        world.cluster.wait_ready().await;
+    };
+
+    overwrite("doomed", "DOOMED").await;
+    for _ in 0..2 {
+        let errors = failed(&world.attempt("backup URL").await, 1);
+        assert!(
+            errors.contains("corrupt records at offsets 1 to 1"),
+            "{errors}"
+        );
+    }
+
+    overwrite("DOOMED", "doomed").await;
+    world.back_up().await;
+    world.assert_restores("orders", 1).await;
 }
