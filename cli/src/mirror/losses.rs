@@ -2,19 +2,35 @@
 
 use super::cluster::Cluster;
 use super::late_writes::{self, Missing};
-use super::promote::Promoted;
 use super::source::{Source, SourceArgs};
 use super::status::last_snapshot;
 use crate::exit::Failure;
 use crate::output::list;
 use crate::signals::say;
+use pubsub_core::ids::{Offset, TopicName};
 use pubsub_core::mirror::wire::ListedTopic;
+use pubsub_core::mirror::{CopyStatus, Origin};
+use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::timeout;
 
 /// How long to wait for a cluster that may be lost or degraded.
 const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What a mirror had when it was promoted.
+#[derive(Serialize)]
+pub(super) struct Promoted {
+    pub(super) topic: TopicName,
+    /// The log end of each partition, if it is known.
+    pub(super) ends: Vec<Option<Offset>>,
+    /// How current the mirror was. Only a forced promotion has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) copy: Option<CopyStatus>,
+    /// Only a forced promotion has it.
+    #[serde(skip)]
+    pub(super) source: Option<Origin>,
+}
 
 /// Names the mirrors that the newest snapshot left out, and the groups that it advanced.
 pub(super) async fn warn_of_groups(target: &Cluster, mirrors: &[&ListedTopic]) {

@@ -5,7 +5,7 @@ use super::cluster::{Cluster, for_each};
 use super::content::each;
 use super::groups::Ends;
 use super::late_writes;
-use super::losses;
+use super::losses::{self, Promoted};
 use super::plan::{Link, Plan, Planner, Role, next_generation, positions_of, stamp_of};
 use super::retention;
 use super::selection::Selection;
@@ -17,10 +17,10 @@ use crate::exit::Failure;
 use crate::output::{OutputArgs, line, list, or_dash, table};
 use crate::signals::say;
 use clap::Args;
-use pubsub_core::ids::{Offset, TopicName};
+use pubsub_core::ids::TopicName;
 use pubsub_core::limits::REDRIVE_STEP_LETTERS;
 use pubsub_core::mirror::wire::{Action, Follow, ListedTopic, Listing, ModeChange, Settled};
-use pubsub_core::mirror::{CopyStatus, MISSED_TOMBSTONES, Mode, Origin};
+use pubsub_core::mirror::{MISSED_TOMBSTONES, Mode};
 use pubsub_core::selector::Selector;
 use pubsub_core::wire::error::ProblemCode;
 use serde::Serialize;
@@ -76,19 +76,6 @@ struct Promotion {
     /// See [`Planned::may_differ`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     may_differ: bool,
-}
-
-#[derive(Serialize)]
-pub(super) struct Promoted {
-    pub(super) topic: TopicName,
-    /// The log end of each partition, if it is known.
-    pub(super) ends: Vec<Option<Offset>>,
-    /// How current the mirror was. Only a forced promotion has it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    copy: Option<CopyStatus>,
-    /// Only a forced promotion has it.
-    #[serde(skip)]
-    pub(super) source: Option<Origin>,
 }
 
 pub(super) async fn run(args: PromoteArgs) -> Result<(), Failure> {
