@@ -50,6 +50,7 @@ async fn proxy(broker: String, status: u16, code: &'static str) -> (String, Arc<
 async fn an_error_is_no_evidence_that_a_group_was_deleted() {
     let (source, target) = clusters(one_broker).await;
     for (status, code) in [
+        (404, "TOPIC_NOT_FOUND"),
         (503, "UNAVAILABLE"),
         (429, "RATE_LIMITED"),
         (500, "INTERNAL"),
