@@ -8,7 +8,7 @@
 use super::error::is_full;
 use super::volume::suffixed;
 use rusqlite::config::DbConfig;
-use rusqlite::{Connection, ErrorCode};
+use rusqlite::{Connection, ErrorCode, ffi};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -170,20 +170,25 @@ pub(super) fn finish(connection: &Connection) -> rusqlite::Result<bool> {
 /// # Errors
 /// As [`LogKeeper::after_commit`].
 pub(super) fn finish_with_reserve(connection: &Connection, path: &Path) -> rusqlite::Result<()> {
-    let reserve = || {
-        let log = File::options().write(true).open(suffixed(path, "-wal"))?;
-        // Otherwise a power loss could bring back only the log's first commits, and SQLite would
-        // apply them to the newer file.
-        log.sync_all()?;
-        // SQLite takes a log without a valid header as empty, and overwrites it.
-        // Small writes keep as much as fits on a full disk.
-        let zeros = [0; 8 << 10];
-        let mut starts = (0..RESERVED_BYTES).step_by(zeros.len());
-        starts.try_for_each(|start| log.write_all_at(&zeros, start))
-    };
-    if whole(connection, "TRUNCATE")?
-        && let Err(error) = reserve()
-    {
+    if !whole(connection, "TRUNCATE")? {
+        return Ok(());
+    }
+
+    // Without the sync, a power loss could bring back only the log's first commits, and SQLite
+    // would apply them to the newer file.
+    let opened = File::options().write(true).open(suffixed(path, "-wal"));
+    let log = opened
+        .and_then(|log| log.sync_all().map(|()| log))
+        .map_err(|error| {
+            let code = ffi::Error::new(ffi::SQLITE_IOERR_FSYNC);
+            rusqlite::Error::SqliteFailure(code, Some(format!("sync the write-ahead log: {error}")))
+        })?;
+
+    // SQLite takes a log without a valid header as empty, and overwrites it. Small writes keep as
+    // much as fits on a full disk.
+    let zeros = [0; 8 << 10];
+    let mut starts = (0..RESERVED_BYTES).step_by(zeros.len());
+    if let Err(error) = starts.try_for_each(|start| log.write_all_at(&zeros, start)) {
         tracing::warn!(%error, file = %path.display(), "too little disk space was reserved for the next start");
     }
     Ok(())
