@@ -169,6 +169,11 @@ async fn compact(
     let Some(limit) = newest.first().map(Batch::base_offset) else {
         return Ok(None);
     };
+    // There is nothing to do, and a stored progress of zero would mark the log as half copied.
+    if limit.min(end) == 0 {
+        return Ok(Some(Compacted::unchanged(clean)));
+    }
+
     store.key_index().begin_compaction(partition).await;
     loop {
         let fresh = clean.end.max(view.log_start)..end;
@@ -632,6 +637,25 @@ mod tests {
             [(201, "3".to_owned()), (204, "5".to_owned())]
         );
         store.close(Duration::from_secs(20)).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_log_of_one_batch_is_not_marked_as_half_copied() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let Opened { store, .. } = opened(dir.path());
+        let mut builder = BatchBuilder::new();
+        for key in [b"a", b"b", b"c"] {
+            builder.push(Some(key), b"", ValueKind::Json, b"1");
+        }
+        let batch = builder.build(0, LeaderEpoch(1), 1_000).unwrap();
+        write(&store, 0, 3, vec![batch]).await;
+
+        round(&store, LOG, &view(0, 3), Some(5)).await.unwrap();
+        store.close(Duration::from_secs(20)).await.unwrap();
+
+        let sql = rusqlite::Connection::open(dir.path().join("pubsub.sqlite")).unwrap();
+        let rows = sql.query_row("SELECT count(*) FROM compaction", [], |row| row.get(0));
+        assert_eq!(rows, Ok(0));
     }
 
     #[tokio::test]
