@@ -105,8 +105,11 @@ async fn orders(cluster: &Arc<Cluster>) -> (Topic, Vec<Stored>) {
 async fn empty_files_among_the_segments_are_no_corruption() {
     let cluster = start(1, &[]).await;
     cluster.kill9(1);
-    for name in ["00000002.sqlite", "00000099.sqlite", "7.sqlite"] {
-        std::fs::File::create_new(cluster.place(1).data.join("segments").join(name)).unwrap();
+    let segments = cluster.place(1).data.join("segments");
+    let mut names = (1..99).map(|id| format!("{id:08}.sqlite"));
+    let next = names.find(|name| !segments.join(name).exists()).unwrap();
+    for name in [next.as_str(), "00000099.sqlite", "7.sqlite"] {
+        std::fs::File::create_new(segments.join(name)).unwrap();
     }
 
     cluster.start_broker(1);
