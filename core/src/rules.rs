@@ -214,6 +214,9 @@ pub enum Weakening {
     AnyLogContinued,
     /// A replica removes tombstones and markers before the others have compacted past them.
     TombstonesRemovedAlone,
+    /// A repair replaces only the corrupt part of a compacted log, however far its source has
+    /// compacted.
+    RepairMixesLogs,
 }
 
 /// The rules in effect, which are all rules unless a test has disabled some. Without the feature

@@ -76,6 +76,7 @@ const SUPPORTED: &[Weakening] = &[
     Weakening::ReplaceNeededVoter,
     Weakening::AnyLogContinued,
     Weakening::TombstonesRemovedAlone,
+    Weakening::RepairMixesLogs,
 ];
 
 pub(super) fn from_environment() -> anyhow::Result<Rules> {

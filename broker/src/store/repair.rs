@@ -17,7 +17,7 @@ use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::record::Batch;
 use pubsub_core::record::transaction::Part;
 use pubsub_core::repair::fitted;
-use pubsub_core::rules::Rules;
+use pubsub_core::rules::{Rules, Weakening};
 use std::collections::VecDeque;
 use std::ops::Range;
 use tokio::sync::oneshot;
@@ -38,6 +38,7 @@ pub(crate) struct CorruptBatch {
     /// Whether the other replica is in the ISR. Otherwise it may have records whose tombstones or
     /// markers it never received, so its log is not copied.
     pub(crate) is_source_in_sync: bool,
+    pub(crate) rules: Rules,
 }
 
 /// The form in which a repair requests another replica's batches.
@@ -161,7 +162,8 @@ impl Store {
         // from the other replica. An earlier copy, which has reset the progress, may have stopped
         // halfway. The rest of the log then no longer fits even the original batches.
         let may_be_half_copied = clean.is_some_and(|clean| clean.end == 0);
-        let is_done = match may_be_half_copied || (is_compacted && !piece.is_as_described()) {
+        let needs_copy = may_be_half_copied || (is_compacted && !piece.is_as_described());
+        let is_done = match needs_copy && !corrupt.rules.without(Weakening::RepairMixesLogs) {
             true if !corrupt.is_source_in_sync => false,
             true => {
                 self.copy_log(corrupt, piece.offsets, &decided, &last_stable)

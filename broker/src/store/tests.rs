@@ -90,6 +90,7 @@ impl Store {
             high_watermark,
             is_compacted: false,
             is_source_in_sync: true,
+            rules: Default::default(),
         };
         let fetch = |from: Offset, _: Copies| {
             std::future::ready(

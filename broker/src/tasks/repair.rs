@@ -125,6 +125,7 @@ async fn repair(
             .get(&partition.topic)
             .is_some_and(|topic| topic.config.compact && !topic.name.is_internal()),
         is_source_in_sync: matches!(sources, [only] if entry.isr.contains(only)),
+        rules: broker.inner.rules,
     };
     let mut sources: Vec<BrokerId> = entry
         .replicas

@@ -4,7 +4,7 @@ use anyhow::ensure;
 use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::process::binary;
 use pubsub_tests::cluster::topic::Topic;
-use pubsub_tests::cluster::{Cluster, Settings};
+use pubsub_tests::cluster::{Cluster, SMALL_SEGMENTS, Settings, ids_of};
 use pubsub_tests::http::{Content, Http};
 use pubsub_tests::kafka::batch::Record;
 use pubsub_tests::kafka::transactions::{Transactor, Version};
@@ -163,7 +163,11 @@ async fn await_offsets(topic: &Topic, id: u32, expected: &[u64]) {
 
 /// Starts brokers that keep a removed replica's log, and that ignore the rule `weakened`, if any.
 async fn start(weakened: &str) -> Arc<Cluster> {
-    let environment = [("PUBSUB_BALANCE", "off"), ("PUBSUB_TEST_WEAKEN", weakened)];
+    let environment = [
+        ("PUBSUB_BALANCE", "off"),
+        ("PUBSUB_TEST_WEAKEN", weakened),
+        SMALL_SEGMENTS,
+    ];
     let settings = Settings {
         kafka: true,
         environment: environment
@@ -282,6 +286,53 @@ async fn a_tombstone_stays_until_every_replica_has_removed_its_value() {
 async fn a_tombstone_that_goes_before_the_value_is_found() {
     let topic = with_staggered_compaction(&start("TombstonesRemovedAlone").await).await;
     assert_eq!(left(&topic, 1).await.unwrap()[0].0, 1);
+}
+
+/// Repairs the log of broker 1, which has removed the value at offset 0, from one that has not.
+/// Then lets the tombstone at offset 2 expire.
+async fn with_repaired_replica(cluster: &Arc<Cluster>) -> Topic {
+    let topic = Topic::create(cluster, 1, "repaired", "rf=2&min_isr=1&owner_id=1").await;
+    let replicas = ids_of(&topic.replicas(1).await.unwrap()["partitions"][0]["replicas"]);
+    let source = *replicas.iter().find(|id| **id != 1).unwrap();
+    let large = format!("intact{}", "x".repeat(100_000));
+    let batch = json!({"records": [{"key": "a", "value": 1}, {"key": "b", "value": large}]});
+    let response = topic.post(1, "", Content::json(batch.to_string())).await;
+    response.unwrap().expect(200);
+    put(&topic, "a", Value::Null).await;
+    put(&topic, "c", json!(1)).await;
+
+    cluster.sigterm(source).await.unwrap();
+    alter(cluster, &topic, json!({"compact": true})).await;
+    await_offsets(&topic, 1, &[1, 2, 3]).await;
+    let paused = json!({"min.compaction.lag.ms": "3600000"});
+    alter(cluster, &topic, json!({"kafka_settings": paused})).await;
+    cluster.start_broker(source);
+    topic.wait_isr(1, &[1, source]).await;
+
+    cluster.sigterm(1).await.unwrap();
+    assert!(crate::damage::overwrite(
+        &cluster.place(1).data,
+        "intact",
+        "broken"
+    ));
+    cluster.start_broker(1);
+    await_offsets(&topic, 1, &[0, 1, 2, 3]).await;
+
+    let timing = json!({"min.compaction.lag.ms": "0", "delete.retention.ms": "1"});
+    alter(cluster, &topic, json!({"kafka_settings": timing})).await;
+    topic
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_value_that_a_repair_brings_back_goes_before_its_tombstone() {
+    let topic = with_repaired_replica(&start("").await).await;
+    await_offsets(&topic, 1, &[1, 3]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repair_that_mixes_two_logs_revives_a_key() {
+    let topic = with_repaired_replica(&start("RepairMixesLogs").await).await;
+    await_offsets(&topic, 1, &[0, 1, 3]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

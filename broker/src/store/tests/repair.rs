@@ -110,6 +110,7 @@ async fn a_copy_whose_source_fails_halfway_is_repeated_whole() {
         high_watermark: 4,
         is_compacted: true,
         is_source_in_sync: true,
+        rules: Default::default(),
     };
     let fetch = |from: Offset, _| {
         let rest = compacted.iter().filter(|batch| batch.end_offset() > from);
@@ -239,6 +240,7 @@ async fn a_replica_that_does_not_know_of_an_abort_is_repaired_without_its_record
             high_watermark: 5,
             is_compacted,
             is_source_in_sync: true,
+            rules: Default::default(),
         };
         assert!(store.repair(corrupt, fetch, || 4).await.unwrap().is_some());
 
