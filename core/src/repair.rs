@@ -4,7 +4,7 @@
 
 use crate::control::image::Image;
 use crate::ids::{At, BrokerId, ClusterId, LeaderEpoch, Offset, TopicPartition};
-use crate::record::{Batch, Producer};
+use crate::record::Batch;
 use crate::rules::{Rules, Weakening};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +30,7 @@ pub fn fitted(
         .iter()
         .rposition(|(_, start)| *start <= wanted.start)?;
     let is_same_epoch = epochs[index].0 == epoch || rules.without(Weakening::RepairFromAnyEpoch);
-    if !is_same_epoch || !span.contains(&wanted.start) {
+    if !is_same_epoch || wanted.is_empty() || !span.contains(&wanted.start) {
         return None;
     }
 
@@ -39,13 +39,7 @@ pub fn fitted(
         .map_or(Offset::MAX, |(_, start)| *start);
     let end = span.end.min(wanted.end).min(epoch_end);
     if batch.is_gap() && span != (wanted.start..end) {
-        let nobody = Producer {
-            id: uuid::Uuid::nil(),
-            epoch: 0,
-            first_sequence: 0,
-        };
-        let gap = Batch::gap(u32::try_from(end - wanted.start).ok()?, nobody).ok()?;
-        return Some(gap.placed(wanted.start, epoch, batch.max_timestamp_ms()));
+        return Some(batch.gap_within(wanted.start..end));
     }
     (span.end == end).then_some(batch)
 }
@@ -205,6 +199,21 @@ mod tests {
             &(1..).map(BrokerId).zip(responses.iter().cloned()).collect(),
             Rules::default(),
         )
+    }
+
+    #[test]
+    fn a_trimmed_gap_still_begins_before_its_records() {
+        let epoch = LeaderEpoch(1);
+        let five = Batch::gaps(0..5).next().expect("the range has offsets");
+        let (older, newer) = (five.placed(0, epoch, 100), five.placed(5, epoch, 900));
+        let merged = newer.gap_after(Some(&older.gap_after(None)));
+
+        let part = fitted(merged, 2..7, &[(epoch, 0)], Rules::default()).expect("the gap fits");
+        assert_eq!(part.base_offset()..part.end_offset(), 2..7);
+        assert_eq!(
+            (part.base_timestamp_ms(), part.max_timestamp_ms()),
+            (100, 900)
+        );
     }
 
     #[test]

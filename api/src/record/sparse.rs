@@ -167,8 +167,15 @@ impl Batch {
     /// batch without records, and it must contain `offset`.
     #[must_use]
     pub fn gap_from(&self, offset: Offset) -> Self {
-        debug_assert!(self.is_gap() && (self.base_offset()..self.end_offset()).contains(&offset));
-        self.as_gap(offset..self.end_offset(), self.max_timestamp_ms())
+        self.gap_within(offset..self.end_offset())
+    }
+
+    /// Like [`Batch::gap_from`], for any of the gap's offsets. The result keeps both of its times.
+    #[must_use]
+    pub fn gap_within(&self, span: std::ops::Range<Offset>) -> Self {
+        debug_assert!(self.is_gap() && !span.is_empty());
+        debug_assert!(self.base_offset() <= span.start && span.end <= self.end_offset());
+        self.as_gap(span, self.max_timestamp_ms())
     }
 
     fn as_gap(&self, span: std::ops::Range<Offset>, newest_ms: i64) -> Self {
