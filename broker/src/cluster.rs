@@ -5,6 +5,7 @@ pub mod broker;
 pub(crate) mod compaction;
 pub(crate) mod contact;
 pub(crate) mod control;
+pub(crate) mod copies;
 pub(crate) mod delayed;
 pub(crate) mod discovery;
 mod event_log;

@@ -9,6 +9,7 @@ pub(crate) mod rotation;
 pub(crate) mod session_pool;
 mod zones;
 
+use crate::cluster::copies::split_batches;
 use crate::peer::link::LinkError;
 use crate::peer::patience::while_responsible;
 use crate::service::Service;
@@ -27,7 +28,7 @@ use pubsub_core::ids::{
 use pubsub_core::isolation::Isolation;
 use pubsub_core::memory::READ_BYTES;
 use pubsub_core::peer::{Fetch, FetchPartition, FetchedPartition, Request};
-use pubsub_core::record::{Batch, HEADER_BYTES};
+use pubsub_core::record::Batch;
 use pubsub_core::wire::client::partition_of_key;
 use pubsub_core::wire::moment::time_meant;
 use std::sync::Arc;
@@ -389,18 +390,6 @@ pub(crate) fn candidates(
         .chain(others)
         .filter(|id| Some(*id) != preferred);
     preferred.into_iter().chain(rest).collect()
-}
-
-/// Splits concatenated batches. Returns `None` if they are corrupt.
-fn split_batches(mut bytes: Bytes) -> Option<Vec<Batch>> {
-    let mut batches = vec![];
-    while bytes.len() >= HEADER_BYTES {
-        let batch = Batch::decode(bytes.clone()).ok()?;
-        bytes = bytes.split_off(batch.bytes().len());
-        batches.push(batch);
-    }
-
-    bytes.is_empty().then_some(batches)
 }
 
 /// Returns whether an offset is so far past the end of a log that it must be a mistake.

@@ -1,22 +1,16 @@
 //! Repairs corrupt batches from other replicas.
 
 use crate::cluster::broker::Broker;
-use crate::peer::rpc::PeerClient;
-use crate::store::{Copies, CorruptBatch, StoreError};
-use bytes::{Buf, Bytes};
+use crate::cluster::copies::stored_at;
+use crate::store::{CorruptBatch, StoreError};
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
 use pubsub_core::partition::Role;
-use pubsub_core::record::Batch;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// The timeout for fetching another broker's copy of a corrupt batch.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The number of bytes of batches that a repair requests from another broker at a time.
-const REQUEST_BYTES: usize = 1 << 20;
 /// Pause before a failed repair is retried, unless more corruption is found.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// A repair that has failed for this long is reported, and then retried at this interval.
@@ -144,14 +138,10 @@ async fn repair(
     let attempts: Vec<_> = sources.chunks(1).chain(together).collect();
     for sources in attempts {
         let fetch = |from, copies| async move {
-            let peers = broker.inner.questions.peers();
             for source in sources {
-                let Some(endpoint) = broker.endpoint(*source) else {
-                    continue;
-                };
-                let batches =
-                    stored_from(peers, &endpoint.peer_base, partition, from, copies).await;
-                if !batches.is_empty() {
+                if let Some(batches) = stored_at(broker, *source, partition, from, copies).await
+                    && !batches.is_empty()
+                {
                     return batches;
                 }
             }
@@ -212,36 +202,4 @@ fn escalate(
         "the uncommitted batch at {offset} of {partition} is corrupt, so another broker must lead: restart this one"
     );
     Ok(())
-}
-
-/// Fetches stored batches from another broker, starting with the batch that holds `offset`. Returns
-/// an empty list on any failure. A broker of version 0.3.0 returns only one batch per request.
-async fn stored_from(
-    peers: &PeerClient,
-    peer_base: &str,
-    partition: TopicPartition,
-    offset: Offset,
-    copies: Copies,
-) -> Vec<Batch> {
-    let decided = copies == Copies::Decided;
-    let body = Bytes::from(serde_json::to_vec(&(partition, offset)).expect("ids and numbers"));
-    let response = peers
-        .post(
-            peer_base,
-            &format!("/internal/batch?bytes={REQUEST_BYTES}&decided={decided}"),
-            body,
-            REQUEST_TIMEOUT,
-        )
-        .await;
-    let mut bytes = response
-        .ok()
-        .filter(|response| response.status.is_success())
-        .map_or(Bytes::new(), |response| response.body);
-
-    let mut batches = Vec::new();
-    while let Ok(batch) = Batch::decode(bytes.clone()) {
-        bytes.advance(batch.bytes().len());
-        batches.push(batch);
-    }
-    batches
 }

@@ -1,14 +1,17 @@
 //! Giving up corrupt data: the files of a replaced volume, and batches of internal topics of which
 //! no replica has an intact copy. Both are decided by reading the other replicas now.
 
+use crate::cluster::copies::{split_batches, stored_at};
 use crate::service::Service;
 use crate::service::backup::records::page_at;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, internal, unavailable, unreadable};
-use bytes::{Buf, Bytes};
+use crate::store::Copies;
+use bytes::Bytes;
 use pubsub_core::control::image::PartitionEntry;
 use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
 use pubsub_core::record::Batch;
+use pubsub_core::repair::fitted;
 use pubsub_core::wire::error::ProblemCode;
 use serde::Serialize;
 use std::ops::Range;
@@ -53,7 +56,7 @@ pub(crate) struct LostRange {
     end: u64,
 }
 
-/// What the in-sync replicas have from some offset on.
+/// What the replicas have from some offset on.
 enum Found {
     Intact { batches: Bytes, end: Offset },
     Lost { end: Offset },
@@ -266,7 +269,36 @@ impl Service {
                 Err(error) => end = end.min(error.0.log_end.ok_or(error)?),
             }
         }
-        Ok(Found::Lost { end })
+        self.find_outside_isr(partition, entry, from..end).await
+    }
+
+    /// A replica may be out of sync only because it cannot copy a later batch. It counts if it has
+    /// this one from the same leader.
+    async fn find_outside_isr(
+        &self,
+        partition: TopicPartition,
+        entry: &PartitionEntry,
+        corrupt: Range<Offset>,
+    ) -> ServiceResult<Found> {
+        let broker = &self.broker;
+        let epochs = broker.inner.store.epochs(partition).await;
+        let epochs = epochs.map_err(|error| unreadable(&error))?;
+        let fit = |batch| fitted(batch, corrupt.clone(), &epochs, broker.inner.rules);
+
+        let is_outside = |id: &&BrokerId| **id != self.id && !entry.isr.contains(id);
+        let replicas: Vec<_> = entry.replicas.iter().filter(is_outside).collect();
+        for replica in replicas {
+            let stored = stored_at(broker, *replica, partition, corrupt.start, Copies::Stored)
+                .await
+                .ok_or_else(|| unavailable(format!("broker {replica} does not respond")))?;
+            if let Some(batch) = stored.into_iter().next().and_then(fit) {
+                return Ok(Found::Intact {
+                    batches: batch.bytes().clone(),
+                    end: batch.end_offset(),
+                });
+            }
+        }
+        Ok(Found::Lost { end: corrupt.end })
     }
 
     /// Replaces the lost batches in the extent of `offset` with gaps. The other replicas get those
@@ -285,12 +317,9 @@ impl Service {
         let fetch = |from: Offset| async move {
             let epoch = epochs.iter().rfind(|(_, start)| *start <= from);
             match (self.find_copy(partition, entry, from).await, epoch) {
-                (Ok(Found::Intact { mut batches, .. }), _) => std::iter::from_fn(|| {
-                    let batch = Batch::decode(batches.clone()).ok()?;
-                    batches.advance(batch.bytes().len());
-                    Some(batch)
-                })
-                .collect(),
+                (Ok(Found::Intact { batches, .. }), _) => {
+                    split_batches(batches).unwrap_or_default()
+                }
                 (Ok(Found::Lost { end }), Some((epoch, _))) => {
                     let first = Batch::gaps(from..end).take(1);
                     first.map(|gap| gap.placed(from, *epoch, 0)).collect()

@@ -82,6 +82,33 @@ async fn a_group_continues_without_a_discarded_commit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_commit_that_only_an_out_of_sync_replica_has_is_not_discarded() {
+    let cluster = start(3, &[FAST_SCRUBBER]).await;
+    let (topic, _) = orders(&cluster).await;
+    let commit = async |offset| {
+        let response = topic.commit(1, "billing", "one", offset).await;
+        response.unwrap().expect(200);
+    };
+    commit(100).await;
+    cluster.sigterm(3).await.unwrap();
+    commit(200).await;
+    for _ in 0..200 {
+        topic.publish(1, "x".repeat(380)).await;
+    }
+
+    [1, 2].into_iter().for_each(|id| cluster.kill9(id));
+    for id in [1, 2] {
+        for text in [r#""offset":100"#, r#""offset":200"#] {
+            assert!(overwrite(&cluster.place(id).data, text, "?"), "{text}");
+        }
+    }
+    (1..=3).for_each(|id| cluster.start_broker(id));
+
+    discard(&cluster, "__groups").await;
+    await_text(&cluster, 1, "/groups/billing", r#""committed":100"#).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_other_delayed_records_are_delivered_after_one_is_discarded() {
     for restarts in [true, false] {
         let cluster = start(1, &[FAST_SCRUBBER]).await;

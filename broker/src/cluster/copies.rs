@@ -1,0 +1,49 @@
+//! Reads the stored batches of another replica, whether or not it is in sync.
+
+use super::broker::Broker;
+use crate::store::Copies;
+use axum::http::StatusCode;
+use bytes::Bytes;
+use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
+use pubsub_core::record::{Batch, HEADER_BYTES};
+use std::time::Duration;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of bytes to request at a time. A broker of version 0.3.0 returns only one batch.
+const REQUEST_BYTES: usize = 1 << 20;
+
+/// Returns the batches of `source`, starting with the one that holds `offset`. The list is empty if
+/// it has no intact copy of that batch. Returns `None` if the request failed.
+pub(crate) async fn stored_at(
+    broker: &Broker,
+    source: BrokerId,
+    partition: TopicPartition,
+    offset: Offset,
+    copies: Copies,
+) -> Option<Vec<Batch>> {
+    let endpoint = broker.endpoint(source)?;
+    let decided = copies == Copies::Decided;
+    let path = format!("/internal/batch?bytes={REQUEST_BYTES}&decided={decided}");
+    let body = Bytes::from(serde_json::to_vec(&(partition, offset)).expect("ids and numbers"));
+
+    let peers = broker.inner.questions.peers();
+    let request = peers.post(&endpoint.peer_base, &path, body, REQUEST_TIMEOUT);
+    let response = request.await.ok()?;
+    match response.status {
+        StatusCode::OK => split_batches(response.body),
+        StatusCode::NOT_FOUND => Some(Vec::new()),
+        _ => None,
+    }
+}
+
+/// Splits concatenated batches. Returns `None` if they are corrupt.
+pub(crate) fn split_batches(mut bytes: Bytes) -> Option<Vec<Batch>> {
+    let mut batches = vec![];
+    while bytes.len() >= HEADER_BYTES {
+        let batch = Batch::decode(bytes.clone()).ok()?;
+        bytes = bytes.split_off(batch.bytes().len());
+        batches.push(batch);
+    }
+
+    bytes.is_empty().then_some(batches)
+}
