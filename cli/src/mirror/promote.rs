@@ -296,12 +296,17 @@ impl<'a> Planned<'a> {
     }
 
     /// Succeeds if an earlier run has promoted the source's topics.
-    async fn finish_earlier(&mut self, plan: &Plan) -> Result<Vec<Promoted>, Failure> {
+    async fn finish_earlier(&self, plan: &Plan) -> Result<Vec<Promoted>, Failure> {
         if plan.promoted.is_empty() {
             return Err(no_mirrors());
         }
-        // The first run may have lacked `--grants`.
-        self.worker.update_access().await?;
+        // Clients have moved, so a copy could bring back a grant that the target has revoked.
+        if self.worker.copies_grants() {
+            say(
+                "[WARN] grants and tenants were not copied, because the mirrors were already promoted",
+            );
+            access::warn(Some(self.source), self.target).await;
+        }
         confirm(self.target, &plan.promoted).await;
         if let Some(warning) = plan.divergence() {
             say(&warning);

@@ -127,7 +127,11 @@ impl<'a> Worker<'a> {
         Ok(())
     }
 
-    pub(super) async fn update_access(&mut self) -> Result<(), Failure> {
+    pub(super) fn copies_grants(&self) -> bool {
+        self.access.is_some()
+    }
+
+    async fn update_access(&mut self) -> Result<(), Failure> {
         match &mut self.access {
             Some(access) => access.update(self.target).await,
             None => Ok(()),

@@ -217,4 +217,10 @@ async fn grants_and_tenants_are_copied_on_request() {
     assert!(copied["own"].is_object(), "{copied}");
     show(&target.url(1), &app);
     assert_eq!(await_copy(&source, &target, "shop.t", 0).await.len(), 3);
+
+    show(&target.url(1), &root);
+    call(&target, "DELETE /admin/grants/app", json!(null)).await;
+    done(&mut with_grants(promote(), &root)).await;
+    let kept = get(&target, grants).await.unwrap();
+    assert!(kept["app"].is_null(), "{kept}");
 }
