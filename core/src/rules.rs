@@ -217,6 +217,12 @@ pub enum Weakening {
     /// A repair replaces only the corrupt part of a compacted log, however far its source has
     /// compacted.
     RepairMixesLogs,
+    /// A candidate ignores a voter's proof that its volume is an old copy
+    /// (`most_voters_are_rolled_back`).
+    OldCopiesElect,
+    /// An unfit controller that cannot commit keeps sending heartbeats
+    /// (`controller_loses_large_packets`).
+    StuckControllerStays,
 }
 
 /// The rules in effect, which are all rules unless a test has disabled some. Without the feature

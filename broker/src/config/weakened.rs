@@ -77,6 +77,8 @@ const SUPPORTED: &[Weakening] = &[
     Weakening::AnyLogContinued,
     Weakening::TombstonesRemovedAlone,
     Weakening::RepairMixesLogs,
+    Weakening::OldCopiesElect,
+    Weakening::StuckControllerStays,
 ];
 
 pub(super) fn from_environment() -> anyhow::Result<Rules> {

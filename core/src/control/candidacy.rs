@@ -432,8 +432,9 @@ impl Control {
             self.see_epoch(epoch);
             // Old copies do not recognize each other. A majority of them would elect one, which
             // would overwrite the metadata of the intact voters.
-            let is_old_copy =
-                image.is_some_and(|image| !self.is_whole(image.start_of(self.voter())));
+            let is_old_copy = image
+                .is_some_and(|image| !self.is_whole(image.start_of(self.voter())))
+                && !self.config.rules.without(Weakening::OldCopiesElect);
             self.is_known_old_copy |= is_old_copy;
             if (is_old_copy || epoch > self.hard.epoch)
                 && matches!(self.election.role, Role::Claiming(_))

@@ -64,7 +64,7 @@ impl Control {
 
     pub(super) fn tick_leading(&mut self, now: Mono) {
         let classic = self.config.rules.without(Weakening::NoMajority);
-        let is_fit = self.is_fit();
+        let is_fit = self.is_fit() || self.config.rules.without(Weakening::StuckControllerStays);
         let Role::Leading(leading) = &mut self.election.role else {
             return;
         };

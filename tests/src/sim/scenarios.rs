@@ -227,6 +227,10 @@ pub const NAMED: &[Scenario] = &[
         "leader_reaches_no_follower",
         partial::leader_reaches_no_follower,
     ),
+    three(
+        "controller_loses_large_packets",
+        partial::controller_loses_large_packets,
+    ),
     three("one_link_is_cut", partial::one_link_is_cut),
     three("one_broker_is_starved", partial::one_broker_is_starved),
     three(
@@ -371,6 +375,10 @@ pub const NAMED: &[Scenario] = &[
     ),
     three("pv_rollback", volumes::pv_rollback),
     three("pv_rollback_of_a_voter", volumes::pv_rollback_of_a_voter),
+    three(
+        "most_voters_are_rolled_back",
+        volumes::most_voters_are_rolled_back,
+    ),
     three("disk_full_voter_grants", volumes::disk_full_voter_grants),
     three(
         "pod_new_ip_old_ip_reused",

@@ -116,6 +116,8 @@ scenarios! {
     founder_replaced_while_founding
     pv_rollback
     pv_rollback_of_a_voter
+    most_voters_are_rolled_back
+    controller_loses_large_packets
     disk_full_voter_grants
     pod_new_ip_old_ip_reused
     mixed_version_drops_field

@@ -34,7 +34,7 @@ fn epoch(world: &World) -> ControllerEpoch {
     epochs.max().unwrap_or_default()
 }
 
-fn create_at(world: &mut World, id: BrokerId, name: &str) -> Option<Ticket> {
+pub(super) fn create_at(world: &mut World, id: BrokerId, name: &str) -> Option<Ticket> {
     let command = world.new_topic(name, 1, 1, 1);
     world.admin(id, command)
 }

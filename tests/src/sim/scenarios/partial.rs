@@ -2,9 +2,10 @@
 //! the fault (V2).
 
 use super::cut_off::no_reader_is_stranded;
+use super::election::{controller_but, create_at};
 use super::replication::{cast, isr};
 use crate::sim::faults::someone;
-use crate::sim::network::{Body, Verdict};
+use crate::sim::network::{Body, Verdict, kind};
 use crate::sim::world::{Flow, World};
 use pubsub_core::health::assessment::{Cause, Fault};
 use pubsub_core::ids::{BrokerId, TopicPartition};
@@ -234,6 +235,26 @@ pub(super) fn leader_reaches_no_follower(world: &mut World) -> Flow {
         format!("the healthy {blamed:?} left the ISR")
     })?;
     stays_fast(world, cast.partition)?;
+    world.heal_and_converge()
+}
+
+/// The controller's links drop records, images and health reports while it has a proposal in
+/// flight. Its heartbeats still arrive.
+pub(super) fn controller_loses_large_packets(world: &mut World) -> Flow {
+    let cast = cast(world)?;
+    world.run_for(5_000)?;
+    world.network.rule(move |packet| {
+        let is_lost = ["push", "accept", "notice"].contains(&kind(&packet.body))
+            && [packet.from, packet.to].contains(&cast.controller);
+        if is_lost {
+            Verdict::Drop
+        } else {
+            Verdict::Pass
+        }
+    });
+
+    create_at(world, cast.controller, "stuck");
+    controller_but(world, Some(cast.controller))?;
     world.heal_and_converge()
 }
 

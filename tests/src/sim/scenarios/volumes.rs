@@ -133,6 +133,31 @@ pub(super) fn pv_rollback_of_a_voter(world: &mut World) -> Flow {
     asked_again_without_memory(world, World::roll_volume_back)
 }
 
+/// Two of three voters return on old copies of their volumes. If they elected each other, they
+/// would overwrite the metadata of the intact voter. The cluster must wait for a recovery instead.
+pub(super) fn most_voters_are_rolled_back(world: &mut World) -> Flow {
+    let cast = cast(world)?;
+    let restored = [cast.leader, cast.follower];
+    for id in restored {
+        world.copy_volume(id);
+        whole(world)?;
+    }
+    world.run_for(1_000)?;
+
+    for id in restored {
+        world.roll_volume_back(id);
+    }
+    for id in restored {
+        world.start(id);
+    }
+    let is_elected = world.run_until(WHOLE_MS, |world| {
+        world.controllers().iter().any(|id| restored.contains(id))
+    })?;
+    world.expect(!is_elected, Invariant::E2, || {
+        "an old copy became the controller".to_owned()
+    })
+}
+
 /// Candidates repeatedly request votes from voters whose disks are full. Those voters cannot store
 /// their votes.
 pub(super) fn disk_full_voter_grants(world: &mut World) -> Flow {
