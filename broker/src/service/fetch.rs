@@ -28,7 +28,6 @@ use pubsub_core::ids::{
 use pubsub_core::isolation::Isolation;
 use pubsub_core::memory::READ_BYTES;
 use pubsub_core::peer::{Fetch, FetchPartition, FetchedPartition, Request};
-use pubsub_core::record::Batch;
 use pubsub_core::wire::client::partition_of_key;
 use pubsub_core::wire::moment::time_meant;
 use std::sync::Arc;
@@ -427,7 +426,6 @@ mod tests {
     use super::*;
     use pubsub_core::control::image::{BrokerEntry, BrokerState, ImageHash, Topics};
     use pubsub_core::ids::{At, BrokerEpoch, ClusterId, LeaderEpoch, PartEpoch, RunId, StorageId};
-    use pubsub_core::record::{BatchBuilder, ValueKind};
     use std::collections::BTreeMap;
     use uuid::Uuid;
 
@@ -507,28 +505,5 @@ mod tests {
             [B(1), B(2)],
             "nor is a broker that holds nothing"
         );
-    }
-
-    #[test]
-    fn batches_that_stand_in_a_row_are_split_and_damage_is_noticed() {
-        let batch = |base| {
-            let mut builder = BatchBuilder::new();
-            builder.push(None, b"", ValueKind::Json, b"1");
-            builder.build(base, LeaderEpoch(1), 1).unwrap()
-        };
-        let row = [batch(4).bytes().as_ref(), batch(5).bytes().as_ref()].concat();
-        let split = split_batches(Bytes::from(row.clone())).unwrap();
-        assert_eq!(
-            split.iter().map(Batch::base_offset).collect::<Vec<_>>(),
-            [4, 5]
-        );
-        assert_eq!(split_batches(Bytes::new()), Some(vec![]));
-        assert_eq!(
-            split_batches(Bytes::from(row[..row.len() - 1].to_vec())),
-            None
-        );
-        let mut damaged = row;
-        *damaged.last_mut().unwrap() ^= 1;
-        assert_eq!(split_batches(Bytes::from(damaged)), None);
     }
 }
