@@ -136,12 +136,14 @@ pub(super) fn pv_rollback_of_a_voter(world: &mut World) -> Flow {
 /// Two of three voters return on old copies of their volumes. If they elected each other, they
 /// would overwrite the metadata of the intact voter. The cluster must wait for a recovery instead.
 pub(super) fn most_voters_are_rolled_back(world: &mut World) -> Flow {
-    let cast = cast(world)?;
-    let restored = [cast.leader, cast.follower];
+    cast(world)?;
+    // Candidates yield to a higher id, so the intact voter must have the lowest.
+    let restored = [BrokerId(2), BrokerId(3)];
+    // Together, so that neither copy knows of the other broker's next start.
     for id in restored {
         world.copy_volume(id);
-        whole(world)?;
     }
+    whole(world)?;
     world.run_for(1_000)?;
 
     for id in restored {
