@@ -179,21 +179,20 @@ fn corrupt_end(
     let part = shared
         .part(partition)
         .ok_or(StoreError::UnknownPartition { partition })?;
-    let Some(extent) = catalog::extent_at(sql, part.id, from)? else {
-        return Ok(from);
-    };
+    // Without an extent, the batch is in the head.
+    let extent = catalog::extent_at(sql, part.id, from)?;
+    let end = extent.map_or(part.log_end, |it| it.end);
+    let is_missing = || extent.is_some_and(|it| shared.segments.is_missing(it.segment));
 
     let mut at = from;
     for _ in 0..PROBES_MAX {
-        match Scan::new(shared, sql, partition, at..extent.end)
+        match Scan::new(shared, sql, partition, at..end)
             .next(1, false)
             .map(|mut rows| rows.pop())
         {
             Ok(Some(row)) if row.open(partition, &shared.sealer).is_err() => at = row.header.end(),
             Ok(_) => break,
-            Err(StoreError::Corrupt { .. }) if shared.segments.is_missing(extent.segment) => {
-                return Ok(extent.end);
-            }
+            Err(StoreError::Corrupt { .. }) if is_missing() => return Ok(end),
             // Only the unreadable page says where the next batch begins.
             Err(StoreError::Corrupt { .. }) => at += 1,
             Err(error) => return Err(error),

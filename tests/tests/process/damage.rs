@@ -197,10 +197,15 @@ fn flip_size(data: &Path) {
 
 /// Overwrites `text` in the segments. Returns whether they had it.
 pub(crate) fn overwrite(data: &Path, text: &str, new: &str) -> bool {
+    overwrite_in(data, "segments", text, new)
+}
+
+/// Like [`overwrite`], for the files whose paths start with `prefix`.
+pub(crate) fn overwrite_in(data: &Path, prefix: &str, text: &str, new: &str) -> bool {
     let mut is_found = false;
     for path in inflict::files(data)
         .iter()
-        .filter(|name| name.starts_with("segments"))
+        .filter(|name| name.starts_with(prefix))
         .map(|name| data.join(name))
     {
         let bytes = std::fs::read(&path).unwrap();

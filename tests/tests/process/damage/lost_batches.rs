@@ -1,8 +1,8 @@
 //! Batches are corrupt on every replica.
 
 use super::{
-    FAST_SCRUBBER, TIMEOUT, await_metric, await_text, orders, overwrite, pubsub, start, verify,
-    zero_page,
+    FAST_SCRUBBER, TIMEOUT, await_metric, await_text, orders, overwrite, overwrite_in, pubsub,
+    start, verify, zero_page,
 };
 use anyhow::ensure;
 use pubsub_tests::cluster::Cluster;
@@ -195,4 +195,29 @@ async fn a_backup_holds_every_readable_record_and_lists_the_others() {
     let restored = page["records"].as_array().unwrap().iter();
     let offsets: Vec<_> = restored.filter_map(|it| it["offset"].as_u64()).collect();
     assert_eq!(offsets, Vec::from_iter((20..60).chain(80..300)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_also_skips_a_corrupt_batch_that_is_in_no_segment_yet() {
+    let cluster = start(1, &[]).await;
+    let topic = Topic::create(&cluster, 1, "recent", "wait=ready").await;
+    for value in ["before", "doomed", "after"] {
+        topic.publish(1, value).await;
+    }
+    cluster.sigterm(1).await.unwrap();
+    assert!(overwrite_in(
+        &cluster.place(1).data,
+        "pubsub.sqlite",
+        "doomed",
+        "?"
+    ));
+    cluster.start_broker(1);
+    cluster.wait_ready().await;
+
+    let line = format!("backup {}", cluster.dir().join("backup").display());
+    let report = pubsub(&cluster, &line).await.unwrap_err().to_string();
+    assert!(
+        report.contains("corrupt records at offsets 1 to 1"),
+        "{report}"
+    );
 }
