@@ -300,8 +300,8 @@ impl<'a> Copier<'a> {
                     } else if page.next == from && (index == 0 || !is_crowded) {
                         slot.block();
                     }
-                    self.note_term(slot, page.term);
-                    parts.extend(part_of(slot, from, page));
+                    let is_new_term = self.note_term(slot, page.term);
+                    parts.extend(part_of(slot, from, page, is_new_term));
                 }
                 Err(error) => slot.pause(error),
             }
@@ -309,14 +309,17 @@ impl<'a> Copier<'a> {
         parts
     }
 
-    fn note_term(&self, slot: &Slot<'a>, term: Option<u64>) {
+    /// Returns whether the term has changed.
+    fn note_term(&self, slot: &Slot<'a>, term: Option<u64>) -> bool {
         let previous = slot.term.replace(term);
         if term.is_none() || term != previous {
             slot.is_compared.set(false);
         }
-        if previous.is_some() && term != previous {
+        let has_changed = previous.is_some() && term != previous;
+        if has_changed {
             self.has_recovered.set(true);
         }
+        has_changed
     }
 
     async fn import(&self, parts: Vec<Part<'_, 'a>>) {
@@ -361,15 +364,21 @@ impl<'a> Copier<'a> {
     }
 }
 
-/// Advances a partition's read position, and returns what there is to import.
-fn part_of<'s, 'a>(slot: &'s Slot<'a>, from: Offset, mut page: Page) -> Option<Part<'s, 'a>> {
+/// Advances a partition's read position, and returns what there is to import. In a new term, even an
+/// empty part is verified, because a rolled-back source may have grown to the same end.
+fn part_of<'s, 'a>(
+    slot: &'s Slot<'a>,
+    from: Offset,
+    mut page: Page,
+    is_new_term: bool,
+) -> Option<Part<'s, 'a>> {
     if let Some(first_left) = page.batches.get(IMPORT_BATCHES_MAX) {
         page.next = first_left.base_offset();
         page.batches.truncate(IMPORT_BATCHES_MAX);
     }
 
     let next = page.next.max(page.log_start).max(from);
-    if next == from && page.log_start <= slot.log_start.get() {
+    if next == from && page.log_start <= slot.log_start.get() && !is_new_term {
         slot.is_new.set(false);
         slot.has_page.set(true);
         slot.error.replace(None);

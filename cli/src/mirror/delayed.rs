@@ -11,7 +11,7 @@ use crate::exit::Failure;
 use pubsub_core::backup::{DelayedBatch, DelayedPage, cursor_after, split_cursor};
 use pubsub_core::mirror::delayed::{Fingerprint, fingerprint};
 use pubsub_core::mirror::wire::StateEdit;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of publishes that one change removes.
 const REMOVALS_MAX: usize = 1_000;
@@ -79,6 +79,43 @@ impl Index {
     }
 }
 
+/// Tells publishes that a rollback took from the source from those that it delivered or cancelled.
+/// Unlike an [`Index`], it outlives failures.
+#[derive(Default)]
+pub(super) struct Witness {
+    /// The due time and the fingerprint of each pending publish, by the id in the export.
+    pending: BTreeMap<u64, (i64, Fingerprint)>,
+    /// The publishes that were missing when their place in the log was read again.
+    vanished: BTreeSet<Fingerprint>,
+}
+
+impl Witness {
+    /// Compares the page at `cursor` with what was there before. `index` has applied that page.
+    fn observe(&mut self, cursor: u64, page: &DelayedPage, index: &Index) {
+        let partition_end = cursor_after(split_cursor(cursor).0).unwrap_or(u64::MAX);
+        let page_end = page.next.unwrap_or(u64::MAX).clamp(cursor, partition_end);
+        let log_start = page.removed.first().map_or(0, |(_, end)| *end);
+        let found: BTreeSet<_> = page.added.iter().map(|it| (it.id, it.due_ms)).collect();
+
+        for (id, (due_ms, fingerprint)) in self.pending.extract_if(cursor..page_end, |_, _| true) {
+            if id >= log_start && !found.contains(&(id, due_ms)) {
+                self.vanished.insert(fingerprint);
+            }
+        }
+
+        for (id, due_ms) in found {
+            if let Some((_, fingerprint)) = index.entries.get(&id) {
+                self.pending.insert(id, (due_ms, *fingerprint));
+            }
+        }
+        for &(first, end) in page.removed.iter().filter(|(first, end)| first < end) {
+            self.pending
+                .extract_if(first..end, |_, _| true)
+                .for_each(drop);
+        }
+    }
+}
+
 /// After any failure, this must be replaced by the default, which reads both logs again.
 #[derive(Default)]
 pub(super) struct Delayed {
@@ -93,6 +130,7 @@ impl Delayed {
         source: &Source,
         target: &Cluster,
         links: &[Link],
+        witness: &mut Witness,
     ) -> Result<(), Failure> {
         self.target.read_target(target, links).await?;
         let mut stored = self.target.counts.clone();
@@ -100,8 +138,10 @@ impl Delayed {
         for partition in 0..self.source.cursors.len() {
             let mut has_more = true;
             while has_more {
-                let page = source.delayed(self.source.cursors[partition]).await?;
+                let cursor = self.source.cursors[partition];
+                let page = source.delayed(cursor).await?;
                 has_more = self.source.apply(partition, &page, links);
+                witness.observe(cursor, &page, &self.source);
 
                 let missing = self.missing(page.added, &mut stored).into_iter();
                 let changes = missing
@@ -110,6 +150,20 @@ impl Delayed {
             }
         }
         Ok(())
+    }
+
+    /// Returns the indexes of the links that have the only copy of a vanished publish. Call it after
+    /// [`Self::add_missing`] has succeeded.
+    pub(super) fn take_losses(&self, witness: &mut Witness) -> BTreeSet<usize> {
+        let mut lost = std::mem::take(&mut witness.vanished);
+        // The source moves publishes, so a rollback may have left one at its earlier place.
+        lost.retain(|fingerprint| !self.source.counts.contains_key(fingerprint));
+
+        let copies = self.target.entries.values();
+        copies
+            .filter(|(_, it)| lost.contains(it))
+            .map(|(link, _)| *link)
+            .collect()
     }
 
     /// Returns the entries of a page that are pending and not among the `stored` ones, by link and

@@ -19,6 +19,10 @@ use pubsub_core::mirror::{CopyStatus, Mode, Origin, Predecessor, promotion_stamp
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
 
+/// Why a mirror stops. Only the worker that saw the source before can find that out, so the others
+/// recognize this text in the mirror's status. Do not reword it.
+pub(super) const LOST_DELAYED: &str = "the source has lost delayed records that the mirror has";
+
 /// A worker that was fenced claims a mirror again if nobody has reported for this many
 /// milliseconds. That happens after an abandoned promotion.
 const ABANDONED_MS: u64 = 60_000;
@@ -384,6 +388,12 @@ impl Planner {
 
         let generation = own.mirror.generation;
         let copy = own.mirror.copy.as_ref();
+        if let Some(problem) = copy.and_then(|copy| copy.problem.as_ref())
+            && problem.starts_with(LOST_DELAYED)
+        {
+            return Step::Stop(permanent(problem, Some(own)));
+        }
+
         let is_abandoned = copy.is_some_and(|copy| copy.report_age_ms >= ABANDONED_MS);
         match self.claims.get(&own.name) {
             Some(claimed) if *claimed == generation => Step::Keep(generation),

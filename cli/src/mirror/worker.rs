@@ -9,9 +9,9 @@ use super::access::{self, AccessCopy};
 use super::cluster::Cluster;
 use super::content::{End, GroupState, each};
 use super::copier::{Copier, Slot};
-use super::delayed::Delayed;
+use super::delayed::{Delayed, Witness};
 use super::groups::{self, Ends};
-use super::plan::{CLAIMED, Link, Plan, Planner};
+use super::plan::{CLAIMED, LOST_DELAYED, Link, Plan, Planner};
 use super::selectors::Selectors;
 use super::source::Source;
 use crate::exit::Failure;
@@ -101,6 +101,7 @@ pub(super) struct Worker<'a> {
     interval: Duration,
     /// Present with `--grants`.
     access: Option<AccessCopy<'a>>,
+    witness: Witness,
     /// The lines of the last round, which are not printed again.
     printed: BTreeSet<String>,
 }
@@ -118,6 +119,7 @@ impl<'a> Worker<'a> {
             planner,
             interval,
             access: None,
+            witness: Witness::default(),
             printed: BTreeSet::new(),
         }
     }
@@ -248,6 +250,9 @@ impl<'a> Worker<'a> {
         if !self.is_current(session).await? {
             return Ok(Round::PlanChanged);
         }
+        if matches!(groups, Some(Ok(_))) && self.stop_for_lost_delayed(session) {
+            return Ok(Round::PlanChanged);
+        }
 
         let ends = self.read_ends(session).await;
         if let Some(groups) = groups {
@@ -282,7 +287,12 @@ impl<'a> Worker<'a> {
             delayed = Delayed::default();
         }
         delayed
-            .add_missing(self.source, self.target, &session.plan.links)
+            .add_missing(
+                self.source,
+                self.target,
+                &session.plan.links,
+                &mut self.witness,
+            )
             .await?;
         session.delayed = delayed;
         Ok(groups)
@@ -304,6 +314,17 @@ impl<'a> Worker<'a> {
             self.planner.diverged.insert(slot.link.name.clone(), place);
         }
         Ok(diverged.is_empty())
+    }
+
+    /// Stops the mirrors whose next snapshot would delete the only copy of delayed records. Returns
+    /// whether there are any.
+    fn stop_for_lost_delayed(&mut self, session: &Session<'_>) -> bool {
+        let links = session.delayed.take_losses(&mut self.witness);
+        for link in &links {
+            let name = session.plan.links[*link].name.clone();
+            self.planner.diverged.insert(name, LOST_DELAYED.to_owned());
+        }
+        !links.is_empty()
     }
 
     /// Returns the source's end for each slot, and notes the lags.
