@@ -19,6 +19,10 @@ pub const PROBLEM_BYTES_MAX: usize = 400;
 /// The age of a mirror's last complete snapshot from which health has a warning, in milliseconds.
 const STALE_MS: u64 = 120_000;
 
+/// A mirror whose snapshot is younger than this many milliseconds does not count as behind.
+/// Otherwise a very short `delete.retention.ms` would be exceeded between any two snapshots.
+pub const BEHIND_MS_MIN: i64 = 30_000;
+
 /// What a mirror reports once it has fallen too far behind a compacted source.
 pub const MISSED_TOMBSTONES: &str = "it may keep deleted keys, because it fell behind by more than \
     delete.retention.ms; to copy the source again, delete the topic in the target";

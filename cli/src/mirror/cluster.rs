@@ -16,6 +16,7 @@ use pubsub_client::credentials::Credentials;
 use pubsub_client::transport::{Request, TransportConfig, segment};
 use pubsub_core::access::GrantSpecs;
 use pubsub_core::backup::{DelayedPage, ProgressPage, WITH_DISCARDED_HEADER};
+use pubsub_core::health::assessment::Cause;
 use pubsub_core::ids::{At, GroupId, Offset, Reader, TopicName};
 use pubsub_core::mirror::wire::{
     Action, Export, Exported, FRAMED_MEDIA_TYPE, ITEMS_MAX, Import, Imported, Listing,
@@ -351,6 +352,13 @@ impl Cluster {
             Err(error) if error.problem_code() == Some(ProblemCode::GroupNotFound) => Ok(None),
             Err(error) => Err(error.into()),
         }
+    }
+
+    pub(super) async fn has_corrupt_data(&self) -> Result<bool, Failure> {
+        let request = Request::get("/healthz/cluster").probed();
+        let health: Value = self.client.transport().json(request).await?;
+        let mut faults = health["faults"].as_array().into_iter().flatten();
+        Ok(faults.any(|fault| fault["cause"] == Cause::CorruptData.name()))
     }
 
     pub(super) async fn access(&self) -> Result<Access, Failure> {

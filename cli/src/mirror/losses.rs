@@ -1,7 +1,9 @@
 //! Names what a forced promotion loses. Nothing here can make it fail.
 
 use super::cluster::Cluster;
+use super::compare::Logs;
 use super::late_writes::{self, Missing};
+use super::plan::link;
 use super::source::{Source, SourceArgs};
 use super::status::last_snapshot;
 use crate::exit::Failure;
@@ -30,6 +32,20 @@ pub(super) struct Promoted {
     /// Only a forced promotion has it.
     #[serde(skip)]
     pub(super) source: Option<Origin>,
+}
+
+/// Repeats why mirrors have stopped, which their status no longer shows after the promotion.
+pub(super) fn warn_of_problems(mirrors: &[&ListedTopic]) {
+    for topic in mirrors {
+        if let Some(problem) = topic
+            .mirror
+            .copy
+            .as_ref()
+            .and_then(|it| it.problem.as_ref())
+        {
+            say(&format!("[WARN] mirror {}: {problem}", topic.name));
+        }
+    }
 }
 
 /// Names the mirrors that the newest snapshot left out, and the groups that it advanced.
@@ -69,7 +85,7 @@ pub(super) async fn warn_of_groups(target: &Cluster, mirrors: &[&ListedTopic]) {
 }
 
 /// Names the offsets that only the source has, if there is a source and it responds.
-pub(super) async fn warn_of_records(args: &SourceArgs, promoted: &[Promoted]) {
+pub(super) async fn warn_of_records(args: &SourceArgs, target: &Cluster, promoted: &[Promoted]) {
     if !args.is_used() || promoted.is_empty() {
         return;
     }
@@ -80,8 +96,60 @@ pub(super) async fn warn_of_records(args: &SourceArgs, promoted: &[Promoted]) {
             "[WARN] the source is still running, and has offsets that were not copied: {}",
             late_writes::describe(&missing)
         )),
-        Err(failure) => failure.warn("can't list the missing offsets"),
+        Err(failure) => return failure.warn("can't list the missing offsets"),
     }
+
+    let compared = timeout(TIMEOUT, warn_of_differences(args, target, promoted)).await;
+    if let Err(failure) = compared.unwrap_or_else(|_| Err(Failure::local("that takes too long"))) {
+        failure.warn("can't compare all copied records with the source's");
+    }
+}
+
+/// A source that was rolled back also has records of its own below the promoted ends.
+async fn warn_of_differences(
+    args: &SourceArgs,
+    target: &Cluster,
+    promoted: &[Promoted],
+) -> Result<(), Failure> {
+    let source = &Source::new(args)?;
+    let listed = source.topics().await.map_err(Failure::of_source)?;
+    let originals: BTreeMap<_, _> = listed.topics.iter().map(|it| (&it.name, it)).collect();
+
+    for Promoted {
+        topic,
+        ends,
+        source: origin,
+        ..
+    } in promoted
+    {
+        let is_ours = origin
+            .as_ref()
+            .is_some_and(|it| it.cluster_id == listed.cluster_id);
+        let Some(original) = originals.get(topic).filter(|_| is_ours) else {
+            continue;
+        };
+        let link = &link(original, 0, original.settings.config.compact);
+
+        for (partition, end) in (0..).zip(ends) {
+            let logs = Logs {
+                source,
+                target,
+                link,
+                partition,
+            };
+            let text = match logs.difference(end.unwrap_or(0)).await {
+                Ok(None) => continue,
+                Ok(Some(offset)) => format!(
+                    "the source has other records at offset {offset} and perhaps before it, which were not copied"
+                ),
+                Err(reason) => reason,
+            };
+            say(&format!(
+                "[WARN] topic {topic}, partition {partition}: {text}"
+            ));
+        }
+    }
+    Ok(())
 }
 
 async fn find_missing(args: &SourceArgs, promoted: &[Promoted]) -> Result<Vec<Missing>, Failure> {

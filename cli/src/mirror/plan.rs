@@ -549,7 +549,7 @@ fn update(generation: u64, topic: &SourceTopic, own: Option<&ListedTopic>) -> Op
     })
 }
 
-fn link(topic: &SourceTopic, generation: u64, is_compacted: bool) -> Link {
+pub(super) fn link(topic: &SourceTopic, generation: u64, is_compacted: bool) -> Link {
     Link {
         name: topic.name.clone(),
         generation,

@@ -20,7 +20,7 @@ use clap::Args;
 use pubsub_core::ids::TopicName;
 use pubsub_core::limits::REDRIVE_STEP_LETTERS;
 use pubsub_core::mirror::wire::{Action, Follow, ListedTopic, Listing, ModeChange, Settled};
-use pubsub_core::mirror::{MISSED_TOMBSTONES, Mode};
+use pubsub_core::mirror::{BEHIND_MS_MIN, MISSED_TOMBSTONES, Mode};
 use pubsub_core::selector::Selector;
 use pubsub_core::wire::error::ProblemCode;
 use serde::Serialize;
@@ -82,8 +82,11 @@ pub(super) async fn run(args: PromoteArgs) -> Result<(), Failure> {
     let selection = Selection::new(args.topics);
     let mut checked = Ok(());
     let mut may_differ = false;
-    let topics = if args.force {
-        let forced = async { force(&Cluster::connect(&args.connection).await?, selection).await };
+    let (topics, target) = if args.force {
+        let forced = async {
+            let target = Cluster::connect(&args.connection).await?;
+            Ok::<_, Failure>((force(&target, selection).await?, target))
+        };
         tokio::time::timeout(args.timeout, forced)
             .await
             .map_err(|_| {
@@ -101,7 +104,8 @@ pub(super) async fn run(args: PromoteArgs) -> Result<(), Failure> {
         if source.is_kafka() {
             checked = late_writes::check(&source, &target, &planned.promoted).await;
         }
-        topics
+        drop(planned);
+        (topics, target)
     };
 
     let promotion = Promotion {
@@ -112,7 +116,7 @@ pub(super) async fn run(args: PromoteArgs) -> Result<(), Failure> {
     };
     args.output.print(&promotion, shown);
     if args.force {
-        losses::warn_of_records(&args.source, &promotion.topics).await;
+        losses::warn_of_records(&args.source, &target, &promotion.topics).await;
     }
     checked
 }
@@ -225,8 +229,13 @@ impl<'a> Planned<'a> {
                 let is_kafka = self.source.is_kafka();
                 let plan = self.complete_plan().await?;
                 warn_of_omissions(&plan, is_kafka);
-                self.may_differ =
-                    !is_complete || plan.reported.values().any(|it| it.may_lack_tombstones);
+                self.may_differ = warn_of_tombstones(&plan) || !is_complete;
+                if self.target.has_corrupt_data().await? {
+                    say(
+                        "[WARN] the target has corrupt data: keep the source's topics until `pubsub check` passes for the promoted ones",
+                    );
+                    self.may_differ = true;
+                }
                 say(if is_kafka {
                     "[info] the mirrors have caught up; checking that Kafka's producers and \
                      consumers have stopped, because Kafka keeps accepting writes"
@@ -330,11 +339,24 @@ fn warn_of_omissions(plan: &Plan, is_kafka: bool) {
             list(&plan.left_out)
         ));
     }
-    for (name, copy) in &plan.reported {
-        if copy.may_lack_tombstones {
-            say(&format!("[WARN] mirror {name}: {MISSED_TOMBSTONES}"));
-        }
+}
+
+/// Names the mirrors that may keep deleted keys, and returns whether there are any.
+fn warn_of_tombstones(plan: &Plan) -> bool {
+    let mut has_warned = false;
+    for link in &plan.links {
+        let reported = plan.reported.get(&link.name);
+        let text = if reported.is_some_and(|it| it.may_lack_tombstones) {
+            MISSED_TOMBSTONES
+        } else if link.tombstone_ms.is_some_and(|ms| ms < BEHIND_MS_MIN) {
+            "it may keep deleted keys, because delete.retention.ms is too short to tell whether it missed tombstones"
+        } else {
+            continue;
+        };
+        say(&format!("[WARN] mirror {}: {text}", link.name));
+        has_warned = true;
     }
+    has_warned
 }
 
 fn warn_of_redrives(frozen: &Settled) {
@@ -394,6 +416,7 @@ async fn force(target: &Cluster, selection: Selection) -> Result<Vec<Promoted>, 
     let names: Vec<_> = mirrors.iter().map(|topic| topic.name.clone()).collect();
 
     access::warn(None, target).await;
+    losses::warn_of_problems(&mirrors);
     losses::warn_of_groups(target, &mirrors).await;
 
     // Fence the workers first, so that the ends are those at which clients continue.

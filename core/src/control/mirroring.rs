@@ -7,7 +7,7 @@ use crate::feature::Feature;
 use crate::ids::{Offset, TopicId, TopicName, TopicPartition};
 use crate::mirror::wire::{Action, Follow, ModeChange, Report, TopicSettings};
 use crate::mirror::{
-    Following, Inherited, Mirroring, Mode, Origin, PROBLEM_BYTES_MAX, Predecessor,
+    BEHIND_MS_MIN, Following, Inherited, Mirroring, Mode, Origin, PROBLEM_BYTES_MAX, Predecessor,
     RESERVED_GENERATION, promotion_stamp,
 };
 use crate::wire::admin::TopicPatch;
@@ -15,10 +15,6 @@ use std::sync::Arc;
 
 /// The maximum length of the id of a source's cluster or topic, in bytes.
 const ID_BYTES_MAX: usize = 64;
-
-/// A mirror whose snapshot is younger than this many milliseconds does not count as behind.
-/// Otherwise a very short `delete.retention.ms` would be exceeded between any two snapshots.
-const BEHIND_MS_MIN: i64 = 30_000;
 
 /// Returns the settings of a mirror: those of its source, except for how it is replicated and who
 /// owns it.
@@ -68,7 +64,7 @@ pub(super) fn change(
         Action::Follow(follow) => {
             let claimed = claim(image, topic, entry, follow, now_ms)?;
             ops = update(image, topic, entry, &follow.settings)?;
-            claimed
+            before_update(claimed, entry, now_ms)
         }
         Action::Update {
             generation,
@@ -76,7 +72,7 @@ pub(super) fn change(
         } => {
             check_worker(entry, *generation)?;
             ops = update(image, topic, entry, settings)?;
-            entry.mirroring.clone()
+            before_update(entry.mirroring.clone(), entry, now_ms)
         }
         Action::Report { generation, report } => {
             check_worker(entry, *generation)?;
@@ -334,6 +330,23 @@ fn checked_config(
 fn outlasts_tombstones(config: &TopicConfig, copied_ms: i64, now_ms: i64) -> bool {
     let kept_ms = super::kafka_settings::compaction_timing(config).tombstone_ms;
     config.compact && now_ms.saturating_sub(copied_ms) > kept_ms.max(BEHIND_MS_MIN)
+}
+
+/// Judges a mirror's delay by the settings that it had meanwhile. The new ones may keep tombstones
+/// for longer, or turn compaction off.
+fn before_update(mut next: Mirroring, entry: &TopicEntry, now_ms: i64) -> Mirroring {
+    if let Some(following) = &mut next.following {
+        let frozen_ms = entry
+            .mirroring
+            .frozen_ms
+            .filter(|_| !entry.mirroring.is_reserved());
+        let copied_ms = following
+            .snapshot_ms
+            .or(frozen_ms)
+            .unwrap_or(following.since_ms);
+        following.may_lack_tombstones |= outlasts_tombstones(&entry.config, copied_ms, now_ms);
+    }
+    next
 }
 
 fn reported(current: &Mirroring, config: &TopicConfig, report: &Report, now_ms: i64) -> Mirroring {

@@ -9,7 +9,7 @@ use anyhow::ensure;
 use bytes::Bytes;
 use pubsub_core::ids::TopicName;
 use pubsub_core::mirror::wire::{Extension, FRAMED_MEDIA_TYPE, Import, frame};
-use pubsub_tests::cluster::await_condition::eventually;
+use pubsub_tests::cluster::await_condition::{eventually, fault_lasts};
 use pubsub_tests::cluster::{Cluster, Settings};
 use pubsub_tests::http::{Content, Http};
 use pubsub_tests::kafka::batch::Record;
@@ -479,4 +479,84 @@ async fn a_forced_promotion_ends_at_its_timeout() {
 
     let said = String::from_utf8_lossy(&failed.stderr);
     assert!(said.contains("the promotion timed out"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_promotion_does_not_vouch_for_a_topic_with_short_lived_tombstones() {
+    let (source, target) = clusters(one_broker).await;
+    for (kept_ms, may_differ) in [("2000", json!(true)), ("3600000", Value::Null)] {
+        let name = format!("kept-{kept_ms}");
+        let settings = json!({"delete.retention.ms": kept_ms});
+        create(
+            &source,
+            json!({"name": name, "compact": true, "kafka_settings": settings}),
+        )
+        .await;
+
+        let arguments = ["promote", "--topic", &name, "-o", "json"];
+        let promoted = done(&mut command(&source, &target, &arguments)).await;
+        assert_eq!(promoted["may_differ"], may_differ, "{name}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_settings_do_not_hide_that_a_mirror_has_missed_tombstones() {
+    let (source, target) = clusters(one_broker).await;
+    let kept = |ms: &str| json!({"delete.retention.ms": ms});
+    create(
+        &source,
+        json!({"name": "t", "compact": true, "kafka_settings": kept("30000")}),
+    )
+    .await;
+    let mut worker = start_worker(&source, &target, "t");
+    await_field(
+        &target,
+        "/admin/topics/t",
+        "/mirror/copy/has_snapshot",
+        json!(true),
+    )
+    .await;
+    worker.kill().await.unwrap();
+    fault_lasts(Duration::from_secs(31)).await;
+
+    let raised = json!({"kafka_settings": kept("3600000")});
+    call(&source, "PATCH /admin/topics/t", raised).await;
+    assert_eq!(promote(&source, &target).await["may_differ"], true);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_promotion_does_not_vouch_for_a_corrupt_target() {
+    let (source, target) = clusters(one_broker).await;
+    create(&source, json!({"name": "t"})).await;
+    call(
+        &source,
+        "POST /topics/t/publish",
+        json!({"value": "doomed"}),
+    )
+    .await;
+    let mut worker = start_worker(&source, &target, "t");
+    await_copy(&source, &target, "t", 0).await;
+    publish(&source, "t", 0..3).await;
+    await_copy(&source, &target, "t", 0).await;
+    worker.kill().await.unwrap();
+
+    target.sigterm(1).await.unwrap();
+    assert!(crate::damage::overwrite_in(
+        &target.place(1).data,
+        "",
+        "doomed",
+        "?"
+    ));
+    target.start_broker(1);
+    target.wait_ready().await;
+    assert!(records(&target, "t", 0).await.is_err());
+    await_field(
+        &target,
+        "/healthz/cluster",
+        "/faults/0/cause",
+        json!("corrupt_data"),
+    )
+    .await;
+
+    assert_eq!(promote(&source, &target).await["may_differ"], true);
 }

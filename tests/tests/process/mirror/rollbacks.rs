@@ -126,6 +126,64 @@ async fn a_worker_that_never_saw_the_shorter_source_notices_its_rollback() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_forced_promotion_names_a_difference_below_the_end() {
+    let (source, target) = clusters(one_broker).await;
+    create(&source, json!({"name": "t"})).await;
+    while_stopped(&source, Cluster::copy_volume).await;
+    publish(&source, "t", 0..3).await;
+    let _worker = start_worker(&source, &target, "t");
+    await_copy(&source, &target, "t", 0).await;
+    while_stopped(&source, Cluster::roll_volume_back).await;
+    publish(&source, "t", 100..103).await;
+    await_problem(&target, "t", "offset 2 differs").await;
+
+    let forced = output(&mut command(&source, &target, &["promote", "--force"])).await;
+
+    let text = String::from_utf8_lossy(&forced.stderr);
+    for expected in ["offset 2 differs", "other records at offset 2"] {
+        assert!(forced.status.success() && text.contains(expected), "{text}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mirror_keeps_the_delayed_records_that_a_rollback_took() {
+    let (source, target) = clusters(one_broker).await;
+    let delay = async |topic: &str| {
+        let operation = format!("POST /topics/{topic}/publish?delay_ms=3600000");
+        call(&source, &operation, json!({"value": 1})).await;
+    };
+    for name in ["intact", "lost"] {
+        create(&source, json!({"name": name})).await;
+    }
+    delay("intact").await;
+    while_stopped(&source, Cluster::copy_volume).await;
+    delay("lost").await;
+    let mut worker = start_worker(&source, &target, "*");
+    await_field(&target, "/topics/lost/delayed", "/count", json!(1)).await;
+
+    while_stopped(&source, Cluster::roll_volume_back).await;
+    await_problem(&target, "lost", "has lost delayed records").await;
+    worker.kill().await.unwrap();
+
+    for (topic, is_promoted) in [("lost", false), ("intact", true)] {
+        let result = output(&mut command(
+            &source,
+            &target,
+            &["promote", "--topic", topic],
+        ))
+        .await;
+        assert_eq!(result.status.success(), is_promoted, "{result:?}");
+        await_field(
+            &target,
+            &format!("/topics/{topic}/delayed"),
+            "/count",
+            json!(1),
+        )
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_promotion_names_the_records_below_the_start_of_a_mirror_with_retention() {
     let (source, target) = clusters(one_broker).await;
     create(&source, json!({"name": "t", "retention_ms": 3_600_000})).await;
