@@ -4,6 +4,7 @@ mod fill;
 mod import;
 mod queues;
 mod state;
+mod topics;
 
 use crate::backup::{
     AT_ONCE, Bucket, EXTENDED_FEATURE_LEVEL, FORMAT_PLAIN, Failures, Manifest, Missing, Origin,
@@ -19,12 +20,10 @@ use fill::Fill;
 use futures::StreamExt;
 use import::Import;
 use pubsub_client::Client;
-use pubsub_client::admin::{Admin, Guard};
 use pubsub_client::backup::Backup;
 use pubsub_client::transport::CallError;
 use pubsub_core::ids::{Offset, TopicName};
 use pubsub_core::limits::REPLICATION_FACTOR_MAX;
-use pubsub_core::wire::admin::{TopicCreation, TopicPatch};
 use pubsub_core::wire::error::ProblemCode;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -388,7 +387,6 @@ impl<'a> Restore<'a> {
     /// Determines how each topic can be restored, and creates the topic.
     async fn prepare(&self, failures: &mut Failures) -> Option<Vec<Target<'a>>> {
         let backup = Backup::new(&self.client);
-        let admin = self.client.admin();
         let mut targets = Vec::new();
         let mut too_old = false;
         let is_plain = self.manifest.version == FORMAT_PLAIN;
@@ -422,13 +420,15 @@ impl<'a> Restore<'a> {
                 },
             };
             let created = match republished {
-                Ok(republished) => create(&admin, topic, self.args.rf)
-                    .await
-                    .map(|owned| Target {
-                        topic,
-                        republished,
-                        owned,
-                    }),
+                Ok(republished) => {
+                    topics::create(&self.client, topic, self.args.rf)
+                        .await
+                        .map(|owned| Target {
+                            topic,
+                            republished,
+                            owned,
+                        })
+                }
                 Err(failure) => Err(failure),
             };
             match created {
@@ -568,7 +568,7 @@ impl<'a> Restore<'a> {
             if owned {
                 Ok(())
             } else {
-                bound(&admin, topic).await
+                topics::bound(&admin, topic).await
             }
         };
         if let Err(failure) = finished.await {
@@ -576,61 +576,6 @@ impl<'a> Restore<'a> {
         }
         failures
     }
-}
-
-/// Creates a topic unless it already exists. Leaves out limits such as retention, because they
-/// could reject or immediately delete restored records. Returns true if the topic already exists
-/// and has an owner, such as the Kubernetes operator.
-async fn create(admin: &Admin, topic: &SavedTopic, rf: Option<u32>) -> Result<bool, Failure> {
-    match admin.topic(&topic.name).await {
-        Ok(found) if u32::try_from(found.partitions.len()) == Ok(topic.partitions) => {
-            return Ok(found.config.owner.is_some());
-        }
-        Ok(found) => {
-            let has = found.partitions.len();
-            let wants = topic.partitions;
-            let text = format!(
-                "the topic already exists with {has} partition(s), but in the backup it has {wants}"
-            );
-            return Err(Failure::local(text)
-                .hint("restore into a cluster that does not have the backup's topics"));
-        }
-        Err(error) if error.problem_code() == Some(ProblemCode::TopicNotFound) => {}
-        Err(error) => return Err(error.into()),
-    }
-    // Use the saved `min_isr` only if `--rf` is not given, because it may exceed the replication
-    // factor that `--rf` sets.
-    let min_isr = rf.is_none().then_some(topic.config.min_isr);
-    let request = TopicCreation::named(topic.name.clone())
-        .with_partitions(Some(topic.partitions))
-        .with_replication_factor(Some(rf.unwrap_or(topic.config.replication_factor)))
-        .with_min_isr(min_isr);
-    match admin.ensure_topic(&request, &Guard::default()).await {
-        Ok(_) => Ok(false),
-        Err(error) => {
-            let few = error.problem_code() == Some(ProblemCode::TooFewBrokers);
-            let failure = Failure::from(error);
-            Err(if few {
-                failure.hint("use --rf for fewer replicas")
-            } else {
-                failure
-            })
-        }
-    }
-}
-
-/// Applies the topic's saved settings, such as retention limits. `create` leaves them out so that
-/// they do not interfere with restoring the records.
-async fn bound(admin: &Admin, topic: &SavedTopic) -> Result<(), Failure> {
-    let change = TopicPatch::like(&topic.config)
-        .with_replication_factor(None)
-        .with_min_isr(None);
-    if change != TopicPatch::default() {
-        admin
-            .patch_topic(&topic.name, &change, &Guard::default())
-            .await?;
-    }
-    Ok(())
 }
 
 fn outcome(

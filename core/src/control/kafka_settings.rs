@@ -104,6 +104,19 @@ pub fn describe(config: &TopicConfig) -> Vec<Setting> {
     settings.collect()
 }
 
+/// Validates a setting that has no field in [`TopicConfig`]. Returns its name, and its value in the
+/// stored form.
+///
+/// # Errors
+/// Returns a message if the setting is unknown or invalid, or has a field.
+pub fn without_field(name: &str, value: &str) -> Result<(&'static str, String), String> {
+    if VIEWS.contains(&name) {
+        return Err(format!("{name} has its own field; set that instead"));
+    }
+    let definition = definition_of(name)?;
+    Ok((definition.name, normalized(definition, value)?))
+}
+
 /// Returns the Kafka settings that a topic sets explicitly.
 fn explicit(config: &TopicConfig) -> Values {
     let mut values = of_fields(config);
@@ -257,10 +270,7 @@ pub fn mirrored(values: &BTreeMap<String, String>) -> Result<TopicConfig, String
 
 /// Returns a setting's value after an edit.
 fn apply(name: &str, before: Option<&str>, edit: &Edit) -> Result<Option<String>, String> {
-    let definition = DEFINITIONS
-        .iter()
-        .find(|definition| definition.name == name);
-    let definition = definition.ok_or_else(|| format!("{name} is not a Kafka topic setting"));
+    let definition = definition_of(name);
     let list = || match definition.clone()? {
         Definition {
             kind: Kind::Policies | Kind::Replicas,
@@ -282,9 +292,16 @@ fn apply(name: &str, before: Option<&str>, edit: &Edit) -> Result<Option<String>
             left.join(",")
         }
     };
-    let normalized = definition?.kind.normalize(&value);
-    normalized
-        .map(Some)
+    normalized(definition?, &value).map(Some)
+}
+
+fn definition_of(name: &str) -> Result<&'static Definition, String> {
+    let found = DEFINITIONS.iter().find(|it| it.name == name);
+    found.ok_or_else(|| format!("{name} is not a Kafka topic setting"))
+}
+
+fn normalized(Definition { name, kind, .. }: &Definition, value: &str) -> Result<String, String> {
+    kind.normalize(value)
         .map_err(|expected| format!("{name} must be {expected}, and is {value:?}"))
 }
 

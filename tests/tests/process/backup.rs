@@ -5,6 +5,7 @@ mod access;
 mod bucket;
 mod errors;
 mod exact;
+mod owned;
 mod queues;
 mod retention;
 mod selectors;

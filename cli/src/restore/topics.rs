@@ -1,0 +1,132 @@
+//! Restores topics and their settings.
+
+use crate::backup::SavedTopic;
+use crate::exit::Failure;
+use pubsub_client::Client;
+use pubsub_client::admin::{Admin, Guard};
+use pubsub_client::backup::Backup;
+use pubsub_core::control::image::TopicConfig;
+use pubsub_core::control::kafka_settings::without_field;
+use pubsub_core::wire::admin::{TopicCreation, TopicDescription, TopicPatch};
+use pubsub_core::wire::error::ProblemCode;
+
+/// Creates a topic unless it already exists. Leaves out limits such as retention, because they
+/// could reject or immediately delete restored records. Returns true if the topic already exists
+/// and has an owner, such as the Kubernetes operator.
+pub(super) async fn create(
+    client: &Client,
+    topic: &SavedTopic,
+    rf: Option<u32>,
+) -> Result<bool, Failure> {
+    let admin = client.admin();
+    match admin.topic(&topic.name).await {
+        Ok(found) => {
+            complete(client, topic, &found).await?;
+            return Ok(found.config.owner.is_some());
+        }
+        Err(error) if error.problem_code() == Some(ProblemCode::TopicNotFound) => {}
+        Err(error) => return Err(error.into()),
+    }
+    // Use the saved `min_isr` only if `--rf` is not given, because it may exceed the replication
+    // factor that `--rf` sets.
+    let min_isr = rf.is_none().then_some(topic.config.min_isr);
+    let request = TopicCreation::named(topic.name.clone())
+        .with_partitions(Some(topic.partitions))
+        .with_replication_factor(Some(rf.unwrap_or(topic.config.replication_factor)))
+        .with_min_isr(min_isr);
+    match admin.ensure_topic(&request, &Guard::default()).await {
+        Ok(_) => Ok(false),
+        Err(error) => {
+            let few = error.problem_code() == Some(ProblemCode::TooFewBrokers);
+            let failure = Failure::from(error);
+            Err(if few {
+                failure.hint("use --rf for fewer replicas")
+            } else {
+                failure
+            })
+        }
+    }
+}
+
+/// Gives an existing, empty topic what its creator may have left out. This must precede the records,
+/// because compaction may already be on, and would not wait for `min.compaction.lag.ms`.
+async fn complete(
+    client: &Client,
+    saved: &SavedTopic,
+    found: &TopicDescription,
+) -> Result<(), Failure> {
+    let has = u32::try_from(found.partitions.len()).unwrap_or(u32::MAX);
+    let wants = saved.partitions;
+    let mismatch = || {
+        let text = format!(
+            "the topic already exists with {has} partition(s), but in the backup it has {wants}"
+        );
+        Failure::local(text).hint("restore into a cluster that does not have the backup's topics")
+    };
+
+    // The owner's declaration lacks the partitions that were added outside it.
+    let grows = has < wants && found.config.owner.is_some();
+    if has != wants && !grows {
+        return Err(mismatch());
+    }
+    let change = undeclared(&saved.config, &found.config).with_partitions(grows.then_some(wants));
+    if change == TopicPatch::default() {
+        return Ok(());
+    }
+
+    // A topic with records is either in use, or an earlier run has completed it.
+    if is_unused(client, &saved.name, has).await? {
+        let admin = client.admin();
+        admin
+            .patch_topic(&saved.name, &change, &Guard::default())
+            .await?;
+    } else if grows {
+        return Err(mismatch());
+    }
+    Ok(())
+}
+
+/// Returns the saved settings that a `Topic` resource leaves alone unless it declares them, and that
+/// the existing topic does not set.
+fn undeclared(saved: &TopicConfig, found: &TopicConfig) -> TopicPatch {
+    let mut change = TopicPatch::default();
+    if found.partitioner.is_default() && !saved.partitioner.is_default() {
+        change.partitioner = Some(saved.partitioner);
+    }
+    for (name, value) in saved.kafka_entries() {
+        if without_field(name, value).is_ok() && !found.kafka_settings.contains_key(name) {
+            change
+                .kafka_settings
+                .insert(name.clone(), Some(value.clone()));
+        }
+    }
+    change
+}
+
+/// Returns whether each partition ends at offset 0. An empty import has its leader check that.
+async fn is_unused(client: &Client, topic: &str, partitions: u32) -> Result<bool, Failure> {
+    let backup = Backup::new(client);
+    for partition in 0..partitions {
+        match backup.import(topic, partition, 0..0, &[]).await {
+            Err(error) if error.problem_code() == Some(ProblemCode::UnexpectedEnd) => {
+                return Ok(false);
+            }
+            probed => probed?,
+        }
+    }
+    Ok(true)
+}
+
+/// Applies the topic's saved settings, such as retention limits. `create` leaves them out so that
+/// they do not interfere with restoring the records.
+pub(super) async fn bound(admin: &Admin, topic: &SavedTopic) -> Result<(), Failure> {
+    let change = TopicPatch::like(&topic.config)
+        .with_replication_factor(None)
+        .with_min_isr(None);
+    if change != TopicPatch::default() {
+        admin
+            .patch_topic(&topic.name, &change, &Guard::default())
+            .await?;
+    }
+    Ok(())
+}
