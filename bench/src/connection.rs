@@ -6,6 +6,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
+use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use pubsub_core::wire::dedup::IDEMPOTENCY_KEY_HEADER;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,6 +20,7 @@ use tokio::sync::Mutex;
 pub(crate) struct Connection {
     host: Arc<str>,
     sender: Sender,
+    authorization: Option<HeaderValue>,
     /// Whether each request gets a new idempotency key.
     pub(crate) sends_keys: bool,
 }
@@ -48,6 +50,7 @@ impl Connection {
         Ok(Self {
             host: Arc::from(address),
             sender,
+            authorization: authorization()?,
             sends_keys: false,
         })
     }
@@ -79,6 +82,9 @@ impl Connection {
             .method(method)
             .uri(uri)
             .header("host", &*self.host);
+        if let Some(value) = &self.authorization {
+            request = request.header(AUTHORIZATION, value);
+        }
         if self.sends_keys {
             request = request.header(IDEMPOTENCY_KEY_HEADER, next_key());
         }
@@ -99,6 +105,22 @@ impl Connection {
         };
         Ok((answer.status().as_u16(), answer.into_body()))
     }
+}
+
+/// Returns the header for `PUBSUB_TOKEN`, or else for the token in `PUBSUB_TOKEN_FILE`.
+fn authorization() -> anyhow::Result<Option<HeaderValue>> {
+    let set = |name: &str| std::env::var(name).ok().filter(|it| !it.trim().is_empty());
+    let token = match (set("PUBSUB_TOKEN"), set("PUBSUB_TOKEN_FILE")) {
+        (Some(token), _) => token,
+        (None, Some(file)) => std::fs::read_to_string(&file)
+            .with_context(|| format!("read {file} (PUBSUB_TOKEN_FILE)"))?,
+        (None, None) => return Ok(None),
+    };
+
+    let value = HeaderValue::try_from(format!("Bearer {}", token.trim()));
+    Ok(Some(
+        value.context("the token contains invalid characters")?,
+    ))
 }
 
 /// Returns an idempotency key that has not been used in this run or in any earlier run of the

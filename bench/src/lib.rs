@@ -172,6 +172,10 @@ async fn leader(broker: &str, topic: &str) -> anyhow::Result<String> {
         )
         .await?;
     ensure!(
+        !matches!(status, 401 | 403),
+        "{broker} returned {status}: set PUBSUB_TOKEN to a token that may use topic {topic:?}"
+    );
+    ensure!(
         status == 200,
         "{broker} returned {status}: does topic {topic:?} exist?"
     );

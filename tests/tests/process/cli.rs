@@ -1,6 +1,9 @@
 //! The `pubsub` command line against real brokers, as it is used in a shell.
 
 use anyhow::bail;
+use pubsub_client::peer_auth::PeerSecret;
+use pubsub_client::ticket;
+use pubsub_core::access::Subject;
 use pubsub_core::record::{Batch, BatchBuilder, ValueKind};
 use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::ports;
@@ -1049,6 +1052,27 @@ async fn a_local_cluster_outlives_its_terminal_under_nohup_and_stops_in_good_ord
         .expect("it stops")
         .unwrap();
     assert_eq!(ended.code(), Some(0));
+}
+
+#[tokio::test]
+async fn bench_measures_with_the_token_of_the_environment() {
+    let settings = crate::damage::settings(1, &[("PUBSUB_AUTH", "on")]);
+    let cluster = Cluster::ready(settings).await;
+    let secret = PeerSecret::new(pubsub_tests::cluster::SECRET).unwrap();
+    let token = ticket::issue(&secret, Subject::Administrator, Duration::from_secs(600));
+    let run = async |line: &str, token: &str| {
+        let mut command = tokio::process::Command::new(binary("pubsub"));
+        command
+            .args(line.split(' '))
+            .env("PUBSUB_BROKERS", cluster.url(1))
+            .env("PUBSUB_TOKEN", token);
+        command.output().await.unwrap()
+    };
+    assert_success(&run("topic create bench", &token).await);
+
+    let bench = "bench publish --clients 1 --seconds 1";
+    assert_success(&run(bench, &token).await);
+    assert!(text(&run(bench, "").await.stderr).contains("set PUBSUB_TOKEN"));
 }
 
 #[tokio::test]
