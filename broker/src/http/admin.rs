@@ -172,6 +172,7 @@ pub(crate) async fn alter(
     let changes_retention = settings.retention_groups.is_some()
         || settings.retention_ms.is_some()
         || settings.retention_bytes.is_some();
+    let bypasses_owner = admin.owner_uid.is_none() && settings.owner.is_none();
     let (app, cx) = (admin.app.clone(), admin.whole.cx.clone());
     let change = TopicChange::Alter {
         settings,
@@ -186,7 +187,21 @@ pub(crate) async fn alter(
     if let Some(before) = before {
         altered = altered.compared_with(&before.config, before.partitions.len(), before.grown);
     }
+    if bypasses_owner && let Some(owner) = &altered.topic.config.owner {
+        altered.warnings.extend(drift_warning(owner));
+    }
     Ok(answer(at, altered))
+}
+
+/// Returns a warning if a topic's owner is a `Topic` resource.
+fn drift_warning(owner: &serde_json::Value) -> Option<String> {
+    let (namespace, name) = (&owner["namespace"], &owner["name"]);
+    (owner["kind"] == "Topic").then(|| {
+        format!(
+            "the Topic resource {name} in namespace {namespace} manages this topic, and the operator reverts \
+             settings that differ from its spec or its defaults: change that resource instead"
+        )
+    })
 }
 
 /// Builds the response to a change. A response header identifies the first version of the cluster
