@@ -184,6 +184,7 @@ impl Controller {
                 rival: self.objects.rival(&key),
                 foreign_rival: self.objects.foreign_rival(&key),
                 heir: self.objects.heir(&key, &tenancy),
+                is_orphaning: entry.is_orphaning,
                 tenancy,
                 groups,
                 generation_since: entry.generation_since,

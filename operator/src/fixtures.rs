@@ -169,6 +169,7 @@ pub(crate) fn job(topic: Topic) -> Job {
         rival: None,
         foreign_rival: None,
         heir: None,
+        is_orphaning: false,
         groups: None,
         generation_since: Instant::now(),
         observed_at: None,

@@ -417,7 +417,7 @@ fn wait_for(deferred: &[Difference], is_read_only: bool) -> Plan {
 /// delete the records.
 fn conflict(name: &str, other: &Owner, ours: bool) -> String {
     let way_out = if ours {
-        "when that Topic is deleted, the topic stays and this Topic adopts it with its records, subject to its adoptionPolicy"
+        "if that Topic is deleted after this one was created, the topic stays and this Topic adopts it with its records, subject to its adoptionPolicy"
     } else {
         "another operator manages that Topic: set its deletionPolicy to Retain before you delete it, or the records are deleted with it"
     };

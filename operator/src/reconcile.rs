@@ -75,6 +75,8 @@ pub struct Job {
     /// oldest other eligible object that declares the same topic. An object is eligible if it is
     /// not being deleted and its namespace may own the topic.
     pub heir: Option<Owner>,
+    /// Whether the object was deleted with `--cascade=orphan`.
+    pub is_orphaning: bool,
     /// The consumer groups that read the topic, or `None` if they are unknown. If the topic is
     /// known to have no groups, the count is zero.
     pub groups: Option<GroupsStatus>,
@@ -219,6 +221,9 @@ impl Pass<'_> {
         }
 
         let found = if self.topic.metadata.deletion_timestamp.is_some() {
+            if self.is_in_grace_period() {
+                return Ok(Again::Soon);
+            }
             match self.depart().await? {
                 Some(found) => found,
                 None => return Ok(Again::Never),

@@ -42,6 +42,9 @@ pub struct Entry {
     pub generation_since: Instant,
     /// Whether the object's current generation has ever been ready.
     pub was_ready: bool,
+    /// Whether the object was deleted with `--cascade=orphan`. Only one version may show that,
+    /// because the garbage collector removes its finalizer at once.
+    pub is_orphaning: bool,
     /// When the operator last read the state of this object's topic from the brokers.
     pub observed_at: Option<Instant>,
     /// When the counters in the object's status were last written.
@@ -66,6 +69,11 @@ fn version(topic: &Topic) -> Option<u64> {
         .and_then(|version| version.parse().ok())
 }
 
+fn is_orphaning(topic: &Topic) -> bool {
+    let mut finalizers = topic.metadata.finalizers.iter().flatten();
+    topic.metadata.deletion_timestamp.is_some() && finalizers.any(|name| name == "orphan")
+}
+
 /// Returns whether a change to an object requires reconciling the object. Changes to the status or
 /// the finalizers do not, because the operator writes those fields itself. If another client
 /// changes those fields, the next periodic resync corrects them.
@@ -83,9 +91,11 @@ impl Objects {
     pub fn put(&mut self, topic: Topic, now: Instant) -> bool {
         let key = Key::of(&topic);
         if let Some(entry) = self.entries.get_mut(&key) {
+            let is_same_object = entry.topic.metadata.uid == topic.metadata.uid;
+            entry.is_orphaning |= is_same_object && is_orphaning(&topic);
+
             // The watch may deliver a version that is older than the one that the operator has just
             // written.
-            let is_same_object = entry.topic.metadata.uid == topic.metadata.uid;
             if is_same_object
                 && let Some(known) = version(&entry.topic)
                 && let Some(given) = version(&topic)
@@ -116,6 +126,7 @@ impl Objects {
 
         let topic = Arc::new(topic);
         let entry = Entry {
+            is_orphaning: is_orphaning(&topic),
             topic,
             generation_since: now,
             was_ready: false,
@@ -333,6 +344,26 @@ mod tests {
             objects.rival(&key("a")).map(|owner| owner.name).as_deref(),
             Some("c")
         );
+    }
+
+    #[test]
+    fn a_request_to_orphan_outlives_its_finalizer_but_not_its_object() {
+        let mut objects = Objects::default();
+        for (uid, version, finalizers, expected) in [
+            ("1", 1, vec![], false),
+            ("1", 2, vec!["orphan".to_owned()], true),
+            ("1", 3, vec![], true),
+            ("2", 4, vec![], false),
+        ] {
+            let mut object = topic("a", "t", uid, 10, 1);
+            object.metadata.resource_version = Some(version.to_string());
+            object.metadata.deletion_timestamp = Some(Time(jiff::Timestamp::UNIX_EPOCH));
+            object.metadata.finalizers = Some(finalizers);
+            objects.put(object, Instant::now());
+
+            let found = objects.get(&key("a")).map(|entry| entry.is_orphaning);
+            assert_eq!(found, Some(expected), "version {version}");
+        }
     }
 
     #[test]

@@ -5,12 +5,6 @@ use super::Pass;
 use crate::crd::Topic;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::{Api, CustomResourceExt, Resource};
-use std::time::Duration;
-
-/// The maximum time until a change to a CRD appears in the API server's discovery document, which
-/// lists the available resource types. The API server updates the document from a watch, usually
-/// within milliseconds.
-const DISCOVERY_LAG_MAX: Duration = Duration::from_secs(3);
 
 impl Pass<'_> {
     /// Returns whether the Topic CRD has been deleted or is being deleted. Called for a Topic
@@ -42,13 +36,9 @@ impl Pass<'_> {
 
     /// Returns whether the API server's discovery document shows that the CRD is being deleted or
     /// is gone. While a CRD is being deleted, the document omits the verb `create` for its
-    /// resource. Every account may read the document.
+    /// resource. Every account may read the document. It lags behind the CRD, usually by
+    /// milliseconds, which the grace period of a deletion covers.
     async fn is_terminating_in_discovery(&self) -> Result<bool, kube::Error> {
-        // The API server's discovery document lags behind the CRD, so wait for it to catch up. The
-        // wait is measured from when the operator first saw this object's deletion. Objects that
-        // are deleted together therefore wait at the same time, instead of one after another.
-        tokio::time::sleep_until(self.job.generation_since + DISCOVERY_LAG_MAX).await;
-
         let served = self
             .context
             .kube

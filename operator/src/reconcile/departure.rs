@@ -8,8 +8,8 @@
 //!
 //! An unavailable cluster therefore never blocks the deletion of a namespace forever.
 //!
-//! Regardless of the policy, the topic is kept in two cases: another object declares the topic and
-//! may take it over, or the CRD itself is deleted.
+//! Regardless of the policy, the topic is kept if another object declares the topic and may take it
+//! over, if the deletion orphans the object's dependents, or if the CRD itself is deleted.
 
 use super::{Again, Found, Pass};
 use crate::crd::{DeletionPolicy, Topic};
@@ -19,8 +19,13 @@ use crate::status::Outcome;
 use pubsub_client::transport::CallError;
 use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::wire::error::ProblemCode;
+use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{info, warn};
+
+/// How long a topic outlives the deletion of its object. A successor that is applied at the same
+/// time, or the deletion of the CRD, may take that long to become visible.
+const GRACE_PERIOD: Duration = Duration::from_secs(3);
 
 /// Returns whether a `Topic` object with this deletion policy needs a finalizer. It does if the
 /// operator may have to delete the topic when the object is deleted.
@@ -69,6 +74,14 @@ impl Ownership {
 }
 
 impl Pass<'_> {
+    /// Returns whether it is too early to decide about the topic. A pass must not wait for that
+    /// itself, because it knows only the objects that existed when it began.
+    pub(super) fn is_in_grace_period(&self) -> bool {
+        self.has_finalizer()
+            && !self.job.is_orphaning
+            && self.job.generation_since.elapsed() < GRACE_PERIOD
+    }
+
     /// Deletes or keeps the topic according to the object's deletion policy. Returns `None` once
     /// the object's finalizer is removed.
     pub(super) async fn depart(&mut self) -> Result<Option<Found>, kube::Error> {
@@ -80,6 +93,14 @@ impl Pass<'_> {
             .tenancy
             .is_foreign_topic(&self.me.namespace, &self.name);
         if is_foreign || !needs_finalizer(self.topic.spec.deletion_policy) {
+            return self.let_go().await;
+        }
+        if self.job.is_orphaning {
+            let text = format!(
+                "topic {} and its records are kept, as --cascade=orphan requests",
+                self.name
+            );
+            self.note("Retained", &text).await;
             return self.let_go().await;
         }
         if let Some(heir) = self.job.heir.clone()
@@ -291,6 +312,13 @@ mod tests {
     use serde_json::json;
     use std::sync::{Arc, Mutex};
 
+    fn after_grace_period(object: Topic) -> Job {
+        Job {
+            generation_since: Instant::now() - GRACE_PERIOD,
+            ..job(object)
+        }
+    }
+
     #[tokio::test]
     async fn the_deadline_counts_from_when_brokers_stopped_answering_and_not_from_the_deletion() {
         let kube =
@@ -311,7 +339,7 @@ mod tests {
         let mut object = object("t", 1);
         object.metadata.finalizers = Some(vec![FINALIZER.to_owned()]);
         object.metadata.deletion_timestamp = Some(Time(jiff::Timestamp::UNIX_EPOCH));
-        let first = job(object);
+        let first = after_grace_period(object);
         let done = reconcile(&context, first.clone()).await;
         assert_eq!(
             released(),
@@ -386,7 +414,7 @@ mod tests {
             // cache that may be stale, so the pass must confirm it with the API server.
             let known = Job {
                 heir: Owner::of(&object("heir", 1)),
-                ..job(leaving)
+                ..after_grace_period(leaving)
             };
             let done = reconcile(&context, known).await;
             assert_eq!(done.again == Again::Never, left, "{:?}", done.again);
