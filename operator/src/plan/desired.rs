@@ -98,6 +98,12 @@ pub fn listed(differences: &[Difference]) -> String {
         .join(", ")
 }
 
+/// Formats differences that were corrected as one line.
+pub fn corrections(differences: &[Difference]) -> String {
+    let correction = |it: &Difference| format!("{} from {} to {}", it.field, it.found, it.declared);
+    Vec::from_iter(differences.iter().map(correction)).join(", ")
+}
+
 fn dedup_window(text: &str) -> Result<u64, String> {
     let window = amount::milliseconds(text).filter(|ms| *ms <= DEDUP_WINDOW_MS_MAX);
     window.ok_or_else(|| {

@@ -1,7 +1,7 @@
 //! Sends topic changes to the brokers and interprets the responses.
 
 use super::{Again, Found, Pass};
-use crate::plan::desired::listed;
+use crate::plan::desired::corrections;
 use crate::plan::{Change, Obstacle, Why};
 use crate::status::Outcome;
 use pubsub_client::transport::CallError;
@@ -91,7 +91,7 @@ impl Pass<'_> {
 
     /// Logs a change that was applied, and publishes its Event.
     async fn report_change(&self, change: &Change) {
-        let differences = listed(&change.differences);
+        let differences = corrections(&change.differences);
         info!(topic = %self.me, why = ?change.why, differences, "topic changed");
 
         match change.why {

@@ -90,7 +90,7 @@ async fn a_topic_that_is_applied_becomes_ready_and_shows_what_the_brokers_have()
         "what is not declared is the default"
     );
     let told = space.event("orders", "Updated").await;
-    assert!(told.contains("partitions: 3 instead of 4"), "{told}");
+    assert!(told.contains("partitions from 3 to 4"), "{told}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -369,7 +369,7 @@ async fn what_others_change_or_delete_comes_back_with_an_event() {
     .await;
     let note = space.event("t", "DriftCorrected").await;
     assert!(
-        note.contains("retention.duration: 5000 instead of 3600000"),
+        note.contains("retention.duration from 5000 to 3600000"),
         "{note}"
     );
     let before = described(&cluster, &topic).await.unwrap()["id"].clone();
