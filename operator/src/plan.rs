@@ -348,13 +348,24 @@ impl Planner<'_> {
         let is_read_only = self.observed.is_read_only;
         // Only a person knows when the groups have caught up. A new spec counts as that decision.
         let keeps_records = self.observed.may_exceed_retention && why != Why::Updated;
+        // Partitions that were added outside the operator must not hold up the other settings.
+        let shrinks = self.desired.shrinks(topic).filter(|_| !is_read_only);
         let all = self.desired.differences(topic).into_iter();
         let (deferred, differences): (Vec<_>, Vec<_>) = all.partition(|difference| {
             (is_read_only && difference.is_mirrored())
                 || (keeps_records && difference.adds_retention_limit())
+                || (shrinks.is_some() && difference.field == "partitions")
         });
 
         let is_owner = matches!(why, Why::Updated | Why::Drifted);
+        if let Some(message) = shrinks
+            && (!is_owner || differences.is_empty())
+        {
+            return Plan::Wait {
+                obstacle: Obstacle::RejectedByBroker,
+                message,
+            };
+        }
         if is_owner && differences.is_empty() && !deferred.is_empty() {
             return wait_for(&deferred, is_read_only);
         }
@@ -366,12 +377,6 @@ impl Planner<'_> {
             return Plan::Nothing;
         }
 
-        if !is_read_only && let Some(message) = self.desired.shrinks(topic) {
-            return Plan::Wait {
-                obstacle: Obstacle::RejectedByBroker,
-                message,
-            };
-        }
         if let Some(message) = too_few(&self.desired, Some(topic), self.observed) {
             return Plan::Wait {
                 obstacle: Obstacle::InsufficientBrokers,
