@@ -122,6 +122,11 @@ spec:
                 - Required
                 - Disabled
                 type: string
+              kafkaSettings:
+                additionalProperties:
+                  type: string
+                description: Kafka topic settings that have no field here, such as min.compaction.lag.ms. Values are strings. A setting that is not listed keeps its current value.
+                type: object
               maxRecordBytes:
                 description: Maximum size of a record in bytes, for example 512Ki. Defaults to 1Mi, and can be at most 10Mi.
                 maxLength: 16

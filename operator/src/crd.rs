@@ -27,6 +27,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, json};
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use subscription::Subscription;
 
 /// API group of all resources of Pubsub.
@@ -135,6 +136,9 @@ pub struct TopicSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "duration_schema")]
     pub dedup_window: Option<String>,
+    /// Kafka topic settings that have no field here, such as min.compaction.lag.ms. Values are strings. A setting that is not listed keeps its current value.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub kafka_settings: BTreeMap<String, String>,
     /// Whether records must be encrypted at rest. Inherit accepts the brokers' configuration. Required cannot be changed later.
     #[serde(default)]
     pub encryption: Encryption,

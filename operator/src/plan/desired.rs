@@ -4,12 +4,13 @@
 use crate::crd::{self, ByteSize, CleanupPolicy, TopicSpec};
 use crate::tenancy::prefixed;
 use pubsub_core::amount;
+use pubsub_core::control::kafka_settings::without_field;
 use pubsub_core::ids::GroupId;
 use pubsub_core::limits::{DEDUP_WINDOW_MS_MAX, LARGE_RECORD_BYTES_MAX, min_isr_default};
 use pubsub_core::record::Compression;
 use pubsub_core::wire::admin::{Partitioner, TopicCreation, TopicDescription, TopicPatch};
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// The brokers' default replication factor. In a cluster with fewer brokers, the default is the
@@ -48,12 +49,14 @@ pub struct Desired {
     pub partitioner: Option<Partitioner>,
     /// How long idempotency keys are remembered; `None` is the brokers' default.
     pub dedup_window_ms: Option<u64>,
+    /// The declared Kafka settings. The topic keeps its others.
+    pub kafka_settings: BTreeMap<&'static str, String>,
 }
 
 /// A setting whose value on the brokers differs from the spec.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
-    /// The spec's field.
+    /// The spec's field, or the name of a Kafka setting.
     pub field: &'static str,
     /// The topic's value.
     pub found: String,
@@ -164,7 +167,14 @@ impl Desired {
             ));
         }
 
+        let declared = spec.kafka_settings.iter();
+        let kafka_settings = declared
+            .map(|(name, value)| without_field(name, value))
+            .collect::<Result<_, _>>()
+            .map_err(|error| format!("kafkaSettings: {error}"))?;
+
         Ok(Self {
+            kafka_settings,
             partitions: spec.partitions,
             replication_factor: spec.replication_factor,
             min_isr: spec.min_in_sync_replicas,
@@ -195,6 +205,16 @@ impl Desired {
         self.min_isr.unwrap_or(min_isr_default(replication_factor))
     }
 
+    fn kafka_patch(&self, is_wanted: impl Fn(&str) -> bool) -> BTreeMap<String, Option<String>> {
+        let wanted = self
+            .kafka_settings
+            .iter()
+            .filter(|(name, _)| is_wanted(name));
+        wanted
+            .map(|(name, value)| ((*name).to_owned(), Some(value.clone())))
+            .collect()
+    }
+
     /// Returns the request that creates the topic.
     pub fn creation(&self, name: &str, owner: Value) -> TopicCreation {
         // Older brokers reject this setting, even if it is empty.
@@ -212,6 +232,7 @@ impl Desired {
             .with_unclean_election(self.unclean_election.then_some(true))
             .with_partitioner(self.partitioner)
             .with_dedup_window_ms(self.dedup_window_ms.map(Some))
+            .with_kafka_settings(self.kafka_patch(|_| true))
             .with_owner(Some(Some(owner)));
         TopicCreation::new(name, settings)
     }
@@ -301,6 +322,11 @@ impl Desired {
             Some(format!("{:?}", config.partitioner)),
             Some(format!("{partitioner:?}")),
         );
+
+        for (name, declared) in &self.kafka_settings {
+            let actual = config.kafka_settings.get(*name).cloned();
+            compare(*name, actual, Some(declared.clone()));
+        }
         found
     }
 
@@ -358,6 +384,7 @@ impl Desired {
             .with_unclean_election(differs("uncleanElection").then_some(self.unclean_election))
             .with_partitioner(self.partitioner)
             .with_dedup_window_ms(sends_window.then_some(self.dedup_window_ms))
+            .with_kafka_settings(self.kafka_patch(differs))
             .with_owner(Some(Some(owner)))
     }
 }
