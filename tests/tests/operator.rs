@@ -11,6 +11,8 @@ mod accounts;
 mod certificates;
 #[path = "operator/definition.rs"]
 mod definition;
+#[path = "operator/edits.rs"]
+mod edits;
 #[path = "operator/grants.rs"]
 mod grants;
 #[path = "operator/installed.rs"]
