@@ -336,8 +336,10 @@ encryption:
   # encrypted.
   existingSecret: ""
 
-# User and groups of all pods. With null the cluster assigns them, as OpenShift requires.
+# User and groups of all pods.
 podSecurity:
+  # Let the cluster assign them, as OpenShift requires. The IDs below are then ignored.
+  assignedByCluster: false
   # User ID of the processes. Must not be 0.
   runAsUser: 65532
   # Group ID of the processes.

@@ -3,6 +3,7 @@
 {{/* The restricted Pod Security Standard, and a little more. */}}
 {{- define "pubsub.podSecurityContext" -}}
 runAsNonRoot: true
+{{- if not .Values.podSecurity.assignedByCluster }}
 {{- with .Values.podSecurity.runAsUser }}
 runAsUser: {{ int64 . }}
 {{- end }}
@@ -12,6 +13,7 @@ runAsGroup: {{ int64 . }}
 {{- with .Values.podSecurity.fsGroup }}
 fsGroup: {{ int64 . }}
 fsGroupChangePolicy: OnRootMismatch
+{{- end }}
 {{- end }}
 seccompProfile: {type: RuntimeDefault}
 {{- end -}}

@@ -68,6 +68,12 @@ fn null_removes_user_ids_and_resources() {
 }
 
 #[test]
+fn the_cluster_can_assign_user_ids_without_a_null() {
+    let assigned = render(&["--set", "podSecurity.assignedByCluster=true"]);
+    assert!(assigned == render(&["--set-json", "podSecurity=null"]));
+}
+
+#[test]
 fn every_feature_can_be_enabled_with_the_values_of_an_older_chart() {
     for version in ["0.1.0", "0.2.0", "0.3.0", "0.4.0"] {
         let old =
