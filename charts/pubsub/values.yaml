@@ -419,8 +419,14 @@ mirror:
     mechanism: ""
     # Name of a Secret with the keys username and password, for SASL.
     credentialsSecret: ""
-    # Name of a Secret with the keys tls.crt and tls.key, for a client certificate.
+    # The SASL user, if that Secret has no key username. The Secret of a Strimzi KafkaUser has none.
+    user: ""
+    # Name of a Secret with a client certificate and its private key.
     certificateSecret: ""
+    # The certificate's key in that Secret. Strimzi uses user.crt.
+    certificateItem: tls.crt
+    # The private key's key in that Secret. Strimzi uses user.key.
+    privateKeyItem: tls.key
   # Alert when a mirror has had no complete snapshot for this long. Requires metrics.prometheusRule.enabled.
   staleAfter: 5m
   # Additional arguments of `pubsub mirror run`.

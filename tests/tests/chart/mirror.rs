@@ -128,3 +128,18 @@ fn extra_settings_and_a_closed_client_port_work() {
         "{clients}"
     );
 }
+
+#[test]
+fn the_secrets_of_strimzi_users_fit() {
+    let objects = standby(
+        "mirror.source=kafka+tls://a:9093,mirror.kafka.mechanism=SCRAM-SHA-512,mirror.kafka.credentialsSecret=scram,\
+         mirror.kafka.user=copier,mirror.kafka.certificateSecret=mutual,mirror.kafka.certificateItem=user.crt,\
+         mirror.kafka.privateKeyItem=user.key",
+    );
+    let pod = &spec(&objects, "Deployment", "pubsub-mirror")["template"]["spec"];
+    assert_eq!(variable(pod, "PUBSUB_SOURCE_USER")["value"], "copier");
+    assert_eq!(
+        pod["volumes"][0]["projected"]["sources"][1]["secret"]["items"],
+        json!([{"key": "user.crt", "path": "tls.crt"}, {"key": "user.key", "path": "tls.key"}])
+    );
+}

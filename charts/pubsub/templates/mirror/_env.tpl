@@ -12,7 +12,11 @@
 {{- with .Values.mirror.kafka.credentialsSecret }}
 - {name: PUBSUB_SOURCE_MECHANISM, value: {{ required "mirror.kafka.credentialsSecret needs mirror.kafka.mechanism" $.Values.mirror.kafka.mechanism }}}
 - name: PUBSUB_SOURCE_USER
+  {{- if $.Values.mirror.kafka.user }}
+  value: {{ quote $.Values.mirror.kafka.user }}
+  {{- else }}
   valueFrom: {secretKeyRef: {name: {{ quote . }}, key: username}}
+  {{- end }}
 - {name: PUBSUB_SOURCE_PASSWORD_FILE, value: /source/password}
 {{- end }}
 {{- if .Values.mirror.kafka.certificateSecret }}

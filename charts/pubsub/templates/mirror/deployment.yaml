@@ -84,7 +84,11 @@ spec:
               - secret: {name: {{ quote . }}, items: [{key: password, path: password}]}
               {{- end }}
               {{- with $mirror.kafka.certificateSecret }}
-              - secret: {name: {{ quote . }}, items: [{key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}]}
+              - secret:
+                  name: {{ quote . }}
+                  items:
+                    - {key: {{ $mirror.kafka.certificateItem | default "tls.crt" | quote }}, path: tls.crt}
+                    - {key: {{ $mirror.kafka.privateKeyItem | default "tls.key" | quote }}, path: tls.key}
               {{- end }}
       {{- end }}
 {{- if .Values.networkPolicy.enabled }}
