@@ -300,6 +300,8 @@ tls:
   names: []
   # Ask the issuer for localhost and the names inside the cluster too. Set this to false for a public issuer, which refuses them.
   internalNames: true
+  # Common name of an issued certificate, which Vault and Venafi require. It is added to the host names.
+  commonName: ""
 
 # The Kafka protocol.
 kafka:

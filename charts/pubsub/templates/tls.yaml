@@ -19,6 +19,10 @@ metadata:
   labels: {{- include "pubsub.labels" $this | nindent 4 }}
 spec:
   secretName: {{ $name }}
+  {{- with .Values.tls.commonName }}
+  {{- $names = append $names . | uniq }}
+  commonName: {{ quote . }}
+  {{- end }}
   dnsNames: {{- toYaml $names | nindent 4 }}
   privateKey: {rotationPolicy: Always}
   issuerRef: {{- toYaml .Values.tls.issuerRef | nindent 4 }}
