@@ -102,3 +102,17 @@ fn workload_identity_no_pruning_and_a_closed_client_port_work() {
         "{clients}"
     );
 }
+
+#[test]
+fn the_pod_asks_for_a_sidecar_that_exits_unless_the_values_object() {
+    let name = "sidecar.istio.io/nativeSidecar";
+    for (given, expected) in [(json!({}), "true"), (json!({name: "false"}), "false")] {
+        let given = format!("backup.podAnnotations={given}");
+        let objects = parse(&render(&["--set", SCHEDULED, "--set-json", &given]));
+        let job = &object(&objects, "CronJob", "pubsub-backup")["spec"]["jobTemplate"];
+        assert_eq!(
+            job["spec"]["template"]["metadata"]["annotations"][name],
+            expected
+        );
+    }
+}

@@ -39,9 +39,8 @@ spec:
       template:
         metadata:
           labels: {{- include "pubsub.podLabels" $this | nindent 12 }}
-          {{- with $backup.podAnnotations }}
-          annotations: {{- toYaml . | nindent 12 }}
-          {{- end }}
+          {{- /* A classic sidecar never exits, so the Job would not complete. */}}
+          annotations: {{- merge (dict) $backup.podAnnotations (dict "sidecar.istio.io/nativeSidecar" "true") | toYaml | nindent 12 }}
         spec:
           restartPolicy: Never
           serviceAccountName: {{ $name }}
