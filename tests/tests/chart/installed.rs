@@ -53,12 +53,12 @@ impl TestNamespace {
         }
     }
 
-    /// Applies the Deployments and StatefulSets of a release to the API server.
+    /// Applies the Deployments, StatefulSets and Secrets of a release to the API server.
     async fn install(&self, release: &str, settings: &str) {
         let objects = self.upgrade(release, settings).unwrap();
         let workloads = objects
             .into_iter()
-            .filter(|object| ["Deployment", "StatefulSet"].contains(&object.kind()));
+            .filter(|object| ["Deployment", "StatefulSet", "Secret"].contains(&object.kind()));
         let items: Vec<_> = workloads.map(|object| object.value).collect();
         let list = json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string();
         self.server
@@ -512,6 +512,31 @@ async fn secret_and_certificate_are_made_once_where_the_cluster_answers_and_fina
     for (again, first) in made().iter().zip(&first) {
         assert_eq!(again["data"], first["data"]);
     }
+}
+
+#[tokio::test]
+#[ignore = "needs an API server: make operator"]
+async fn a_deleted_cluster_secret_is_not_replaced_under_running_brokers() {
+    let place = TestNamespace::new("lost-secret").await;
+    let kubectl = async |line: &str| {
+        let arguments = ["-n", place.namespace].into_iter().chain(line.split(' '));
+        place
+            .server
+            .kubectl(&Vec::from_iter(arguments))
+            .await
+            .unwrap();
+    };
+    place.install("pubsub", "broker.log=info").await;
+    kubectl("delete secret pubsub-cluster").await;
+    assert!(place.upgrade("pubsub", "broker.log=info").is_ok());
+
+    let status = json!({"status": {"replicas": 3, "readyReplicas": 3}});
+    kubectl(&format!(
+        "patch statefulset pubsub-broker --subresource=status --type=merge -p {status}"
+    ))
+    .await;
+    let said = place.upgrade("pubsub", "broker.log=info").err().unwrap();
+    assert!(said.contains("cluster-secret is missing"), "{said}");
 }
 
 #[tokio::test]
