@@ -17,6 +17,7 @@ const BULK_BYTES: usize = 4 << 10;
 const BULK_DELAY: Time = 60 * MILLISECOND;
 /// How long Linux retransmits by default.
 const RETRANSMISSION_TIMEOUT: Time = 900 * SECOND;
+const CONNECT_RETRANSMISSION: Time = SECOND;
 const EPHEMERAL_PORTS: std::ops::Range<u16> = 32_768..61_000;
 
 /// An index into the sockets, which are never removed.
@@ -379,12 +380,17 @@ impl Network {
         }
     }
 
-    /// Gives up a connection silently. The peer finds out when it sends data or a keepalive.
+    /// Gives up a connection silently. The peer finds out when it sends data or a keepalive, or
+    /// repeats its request to connect.
     fn abandon(&mut self, id: SocketId) {
         self.fail(id, libc::ETIMEDOUT);
-        let peer = self.sockets[id].peer;
-        if let Some(keepalive) = peer.and_then(|peer| self.sockets[peer].keepalive) {
-            self.enqueue(id, self.now + keepalive, Packet::Reset);
+        let silence = match self.sockets[id].peer.map(|peer| &self.sockets[peer]) {
+            Some(peer) if peer.is_connected => peer.keepalive,
+            Some(_) => Some(CONNECT_RETRANSMISSION),
+            None => None,
+        };
+        if let Some(silence) = silence {
+            self.enqueue(id, self.now + silence, Packet::Reset);
         }
     }
 
