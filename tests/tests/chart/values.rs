@@ -1,7 +1,7 @@
-//! Compares `values.yaml` with `values.schema.json`.
+//! Compares `values.yaml` and the `Topic` CRD with `values.schema.json`.
 
-use crate::helm::root;
-use serde_json::Value;
+use crate::helm::{refused, render, root};
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs;
 
@@ -101,4 +101,70 @@ pub(crate) fn open_objects() -> Vec<String> {
     let mut found = Vec::new();
     look("#", &schema(), &mut found);
     found
+}
+
+/// Converts a CRD's schema to one that refuses unknown fields, which Kubernetes drops with a warning.
+fn strict(of: &Value) -> Value {
+    // Kubernetes takes null for an omitted field.
+    let mut schema = match of["type"].as_str() {
+        Some(kind) => json!({"type": [kind, "null"]}),
+        None => json!({"type": ["integer", "string", "null"]}),
+    };
+    for limit in ["minimum", "maximum", "maxLength", "maxItems", "pattern"] {
+        if let Some(value) = of.get(limit) {
+            schema[limit] = value.clone();
+        }
+    }
+    if let Some(values) = of["enum"].as_array() {
+        schema["enum"] = values.iter().cloned().chain([Value::Null]).collect();
+    }
+
+    for nested in ["items", "additionalProperties"] {
+        if let Some(value) = of.get(nested) {
+            schema[nested] = strict(value);
+        }
+    }
+    for (name, field) in of["properties"].as_object().into_iter().flatten() {
+        schema["properties"][name] = strict(field);
+        schema["additionalProperties"] = json!(false);
+    }
+    schema
+}
+
+#[test]
+fn the_schema_of_a_topic_is_generated_from_the_crd() {
+    let definition = json!(pubsub_operator::crd::definition());
+    let spec = "/spec/versions/0/schema/openAPIV3Schema/properties/spec";
+    let expected = strict(definition.pointer(spec).unwrap());
+    if schema()["definitions"]["topicSpec"] == expected {
+        return;
+    }
+    assert!(
+        std::env::var_os("UPDATE_GOLDEN").is_some(),
+        "UPDATE_GOLDEN=1 writes topicSpec in values.schema.json"
+    );
+
+    let file = root().join("charts/pubsub/values.schema.json");
+    let text = fs::read_to_string(&file).unwrap();
+    let start = r#"    "topicSpec": "#;
+    let line = text.lines().find(|line| line.starts_with(start)).unwrap();
+    fs::write(file, text.replace(line, &format!("{start}{expected},"))).unwrap();
+}
+
+#[test]
+fn a_misspelled_field_of_a_topic_is_refused() {
+    let topics = |spec: Value| format!("topics={}", json!([{"name": "jobs", "spec": spec}]));
+
+    let wrong = topics(json!({"retention": {"group": ["billing"]}}));
+    let said = refused(&["--set-json", &wrong]);
+    assert!(
+        said.contains("/topics/0/spec/retention") && said.contains("'group'"),
+        "{said}"
+    );
+
+    let right = topics(json!({
+        "retention": {"groups": ["billing"], "bytesPerPartition": "1Gi"}, "maxRecordBytes": 1024,
+        "partitioner": null, "kafkaSettings": {"min.compaction.lag.ms": "1000"},
+    }));
+    assert!(render(&["--set-json", &right]).contains("- billing"));
 }
