@@ -357,6 +357,9 @@ backup:
   timeZone: ""
   # Start no backups for now, e.g. until a restore has finished.
   suspend: false
+  # What happens if a backup is due while the last one has not ended. Replace stops that one and resumes it in a new pod. Forbid
+  # skips the new one, so a pod that cannot start blocks all backups until you delete its Job.
+  concurrencyPolicy: Replace
   # Where the backups are stored: s3://BUCKET/PREFIX. Required with a schedule. Give each release its own prefix.
   destination: ""
   # URL of an S3-compatible server. Defaults to Amazon S3.

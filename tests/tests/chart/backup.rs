@@ -116,3 +116,15 @@ fn the_pod_asks_for_a_sidecar_that_exits_unless_the_values_object() {
         );
     }
 }
+
+#[test]
+fn a_job_that_never_ends_is_replaced_unless_the_values_object() {
+    for (given, expected) in [
+        ("", "Replace"),
+        (",backup.concurrencyPolicy=Forbid", "Forbid"),
+    ] {
+        let objects = parse(&render(&["--set", &format!("{SCHEDULED}{given}")]));
+        let schedule = &object(&objects, "CronJob", "pubsub-backup")["spec"];
+        assert_eq!(schedule["concurrencyPolicy"], expected);
+    }
+}

@@ -27,7 +27,7 @@ spec:
   timeZone: {{ quote . }}
   {{- end }}
   suspend: {{ $backup.suspend | default false }}
-  concurrencyPolicy: Forbid
+  concurrencyPolicy: {{ $backup.concurrencyPolicy | default "Replace" }}
   successfulJobsHistoryLimit: 3
   failedJobsHistoryLimit: 3
   jobTemplate:
