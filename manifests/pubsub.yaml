@@ -22,7 +22,7 @@ spec:
   policyTypes: [Ingress]
   ingress:
     # Election, heartbeats, replication, and what discovery pushes.
-    - ports: [{port: peer}]
+    - ports: [{port: 5000}]
       from:
         - podSelector:
             matchLabels:
@@ -35,7 +35,7 @@ spec:
               app.kubernetes.io/instance: pubsub
               app.kubernetes.io/component: discovery
     # The API. It can't be told apart from managing topics.
-    - ports: [{port: http}, {port: metrics}]
+    - ports: [{port: 8080}, {port: 8090}]
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -57,7 +57,7 @@ spec:
       app.kubernetes.io/component: discovery
   policyTypes: [Ingress]
   ingress:
-    - ports: [{port: http}]
+    - ports: [{port: 9090}]
       from:
         - podSelector:
             matchLabels:

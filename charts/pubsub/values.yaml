@@ -472,6 +472,8 @@ networkPolicy:
   # allowed. If neither is set, only the brokers can be scraped, and only by peers that are allowed to use the client port. This
   # setting opens only the metrics ports of the brokers, discovery and the operator.
   metricsFrom: []
+  # Admit the tunnel and the probes of Istio's ambient mode. Whoever may reach one port of a pod can then reach all of them.
+  istioAmbient: false
 
 # Prometheus and Grafana integration.
 metrics:

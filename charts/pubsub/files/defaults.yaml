@@ -128,6 +128,7 @@ tls:
     group: cert-manager.io
   names: []
   internalNames: true
+  commonName: ""
 kafka:
   enabled: false
   fetchFromZone: false
@@ -145,6 +146,7 @@ kafka:
 encryption:
   existingSecret: ""
 podSecurity:
+  assignedByCluster: false
   runAsUser: 65532
   runAsGroup: 65532
   fsGroup: 65532
@@ -152,6 +154,7 @@ backup:
   schedule: ""
   timeZone: ""
   suspend: false
+  concurrencyPolicy: Replace
   destination: ""
   endpoint: ""
   region: ""
@@ -182,7 +185,10 @@ mirror:
   kafka:
     mechanism: ""
     credentialsSecret: ""
+    user: ""
     certificateSecret: ""
+    certificateItem: tls.crt
+    privateKeyItem: tls.key
   staleAfter: 5m
   extraArgs: []
   extraEnv: []
@@ -201,6 +207,7 @@ networkPolicy:
   enabled: true
   clientsFrom: []
   metricsFrom: []
+  istioAmbient: false
 metrics:
   serviceMonitor:
     enabled: false

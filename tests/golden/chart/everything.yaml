@@ -23,7 +23,7 @@ spec:
   policyTypes: [Ingress]
   ingress:
     # Election, heartbeats, replication, and what discovery pushes.
-    - ports: [{port: peer}]
+    - ports: [{port: 5000}]
       from:
         - podSelector:
             matchLabels:
@@ -36,7 +36,7 @@ spec:
               app.kubernetes.io/instance: pubsub
               app.kubernetes.io/component: discovery
     # The API. It can't be told apart from managing topics.
-    - ports: [{port: http}, {port: metrics}, {port: kafka}, {port: kafka-outside}]
+    - ports: [{port: 8080}, {port: 8090}, {port: 9092}, {port: 9095}]
       from:
         # Brokers pass requests on, the operator manages topics, and tests do as clients do.
         - podSelector:
@@ -57,7 +57,7 @@ spec:
         - namespaceSelector:
             matchLabels:
               kubernetes.io/metadata.name: team-a
-    - ports: [{port: metrics}]
+    - ports: [{port: 8090}]
       from:
         - namespaceSelector:
             matchLabels:
@@ -86,14 +86,14 @@ spec:
       app.kubernetes.io/component: discovery
   policyTypes: [Ingress]
   ingress:
-    - ports: [{port: http}]
+    - ports: [{port: 9090}]
       from:
         - podSelector:
             matchLabels:
               app.kubernetes.io/name: pubsub
               app.kubernetes.io/instance: pubsub
               app.kubernetes.io/component: broker
-    - ports: [{port: metrics}]
+    - ports: [{port: 8090}]
       from:
         - namespaceSelector:
             matchLabels:
@@ -122,7 +122,7 @@ spec:
       app.kubernetes.io/component: operator
   policyTypes: [Ingress]
   ingress:
-    - ports: [{port: metrics}]
+    - ports: [{port: 8090}]
       from:
         - namespaceSelector:
             matchLabels:

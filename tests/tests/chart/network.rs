@@ -39,8 +39,41 @@ fn scrapers_reach_only_ports_that_serve_metrics() {
             .filter(admits)
             .map(|rule| &rule["ports"])
             .collect();
-        assert_eq!(open, [&json!([{"port": "metrics"}])], "{name}");
+        assert_eq!(open, [&json!([{"port": 8090}])], "{name}");
     }
+}
+
+#[test]
+fn in_an_ambient_mesh_every_rule_admits_the_tunnel_and_probes_arrive() {
+    for is_scraped in [false, true] {
+        let settings = format!(
+            "networkPolicy.istioAmbient=true,broker.managed=true,metrics.serviceMonitor.enabled={is_scraped}"
+        );
+        let objects = objects::parse(&render(&["--set", &settings]));
+        for name in [
+            "pubsub-broker",
+            "pubsub-operator",
+            "pubsub-discovery",
+            "pubsub-broker-rollout",
+        ] {
+            let rules = spec(&objects, "NetworkPolicy", name)["ingress"].as_array();
+            let (probes, others) = rules.unwrap().split_last().unwrap();
+            assert_eq!(probes["from"][0]["ipBlock"]["cidr"], "169.254.7.127/32");
+            for rule in others {
+                let ports = rule["ports"].as_array().unwrap();
+                assert!(ports.contains(&json!({"port": 15008})), "{name}: {rule}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_common_name_is_one_of_the_host_names() {
+    let settings = "tls.enabled=true,tls.issuerRef.name=vault,tls.commonName=a.example";
+    let objects = objects::parse(&render(&["--set", settings]));
+    let certificate = spec(&objects, "Certificate", "pubsub-tls");
+    assert_eq!(certificate["commonName"], "a.example");
+    assert!(certificate["dnsNames"].to_string().contains("a.example"));
 }
 
 #[test]

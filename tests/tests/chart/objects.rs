@@ -290,8 +290,8 @@ pub(crate) fn selectors_that_miss(objects: &[Object]) -> Vec<String> {
     misses
 }
 
-/// Returns the port names of the pods that a selector matches.
-fn ports(objects: &[Object], selector: &Value) -> BTreeSet<String> {
+/// Returns one field of each port of the pods that a selector matches.
+fn ports(objects: &[Object], selector: &Value, field: &str) -> BTreeSet<String> {
     let found = objects.iter().filter(|object| {
         object
             .pod_labels()
@@ -300,8 +300,8 @@ fn ports(objects: &[Object], selector: &Value) -> BTreeSet<String> {
     let containers = found.flat_map(|object| list(object.pod().unwrap(), "containers"));
     containers
         .flat_map(|container| list(container, "ports"))
-        .filter_map(|port| port["name"].as_str())
-        .map(str::to_owned)
+        .filter_map(|port| port.get(field))
+        .map(Value::to_string)
         .collect()
 }
 
@@ -349,12 +349,15 @@ pub(crate) fn dangling(objects: &[Object]) -> Vec<String> {
         };
         let known = if named.is_empty() {
             BTreeSet::new()
+        } else if object.kind() == "NetworkPolicy" {
+            // OpenShift treats a name as every port.
+            ports(objects, selector, "containerPort")
         } else {
-            ports(objects, selector)
+            ports(objects, selector, "name")
         };
         let unknown = named
             .into_iter()
-            .filter(|port| !port.as_str().is_some_and(|port| known.contains(port)));
+            .filter(|port| !known.contains(&port.to_string()));
         misses.extend(unknown.map(|port| format!("{object}: port {port}")));
         if let Some(pod) = object.pod() {
             misses.extend(dangling_in_pod(object, pod, &exists));

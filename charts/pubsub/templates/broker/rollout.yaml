@@ -63,6 +63,9 @@ spec:
   podSelector:
     matchLabels: {{- include "pubsub.selector" $this | nindent 6 }}
   policyTypes: [Ingress]
+  {{- with include "pubsub.ambientProbes" . }}
+  ingress: {{- . }}
+  {{- end }}
 {{- end }}
 {{- end }}
 
