@@ -42,6 +42,9 @@ pub(super) struct Assessment {
     pub(super) decision: Decision,
     /// How long each pod has not been ready. A missing pod has zero.
     unready: BTreeMap<u32, Duration>,
+    /// Those of the pods whose broker is not ready either. The others have only a failing sidecar,
+    /// whose repair may in turn wait for a stranded broker.
+    unready_brokers: BTreeSet<u32>,
     inquiry: Inquiry,
 }
 
@@ -55,6 +58,7 @@ impl Assessment {
                 finding,
             },
             unready: BTreeMap::new(),
+            unready_brokers: BTreeSet::new(),
             inquiry: Inquiry::NotAsked,
         }
     }
@@ -122,9 +126,16 @@ impl Supervisor<'_> {
             ..rollout
         };
         let decision = rollout.decide();
+        let has_ready_broker =
+            |id: &u32| pods.get(id).is_some_and(|pod| pod.is_only_sidecar_failing);
+        let unready_brokers = rollout
+            .unready()
+            .filter(|id| !has_ready_broker(id))
+            .collect();
         Assessment {
             decision,
             unready,
+            unready_brokers,
             inquiry,
         }
     }
@@ -210,8 +221,8 @@ impl Supervisor<'_> {
         };
 
         let ids: BTreeSet<u32> = candidates.keys().copied().collect();
-        let unready: BTreeSet<u32> = assessment.unready.keys().copied().collect();
-        let (pod, claim) = match stranded::choose(&ids, &unready, &assessment.inquiry) {
+        let unready = &assessment.unready_brokers;
+        let (pod, claim) = match stranded::choose(&ids, unready, &assessment.inquiry) {
             Ok(Some(id)) => &candidates[&id],
             Ok(None) => return Ok(None),
             Err(why) => {

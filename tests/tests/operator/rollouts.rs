@@ -124,6 +124,16 @@ async fn a_stranded_volume_is_replaced_only_once_it_holds_no_only_replica() {
     for ordinal in 0..3 {
         create_pod(&release, ordinal, "good", ordinal != 1).await;
     }
+    // Its broker is ready, so this pod must not hold up the replacement.
+    let container = |name: &str, state: Value| json!({"name": name, "ready": name == "broker", "state": state, "restartCount": 0, "image": "x", "imageID": ""});
+    let crashing = json!({
+        "conditions": [{"type": "Ready", "status": "False", "lastTransitionTime": LONG_AGO}],
+        "containerStatuses": [
+            container("broker", json!({"running": {}})),
+            container("sidecar", json!({"waiting": {"reason": "CrashLoopBackOff"}})),
+        ],
+    });
+    set_status(&release, "pod/pubsub-broker-2", crashing).await;
     let is_deleted = async || {
         let found = release.get(claim).await.unwrap();
         found["metadata"]["deletionTimestamp"].is_string()
