@@ -13,7 +13,7 @@ pub mod work;
 
 use crate::crd::GroupsStatus;
 use crate::owner::Owner;
-use crate::plan::Observed;
+use crate::plan::{Observed, Refusals};
 use futures::StreamExt;
 use pubsub_client::Client;
 use pubsub_client::admin::Guard;
@@ -413,9 +413,8 @@ impl Looker {
                 let facts = Arc::new(facts);
                 // Cache the cluster's state only if the cluster has a controller. During an
                 // election, the state is requested every time, so that the new controller is
-                // noticed immediately.
-                self.cluster = facts
-                    .controller
+                // noticed immediately. The same goes for refusals, which a new topic may share.
+                self.cluster = (facts.controller && *facts.refusals == Refusals::default())
                     .then(|| (Instant::now(), Arc::clone(&facts)));
                 Ok(facts)
             }
@@ -446,7 +445,9 @@ impl Looker {
             .transport()
             .json(Request::get("/metadata"))
             .await?;
+        let health = Request::get("/healthz/cluster");
         Ok(Observed {
+            refusals: Arc::new(self.client.transport().json(health).await?),
             topic: None,
             is_read_only: false,
             may_exceed_retention: false,

@@ -226,6 +226,7 @@ pub(crate) fn observed(topic: Option<TopicDescription>) -> Observed {
         topic,
         is_read_only: false,
         may_exceed_retention: false,
+        refusals: Arc::default(),
         brokers: vec![broker(1), broker(2), broker(3)],
         controller: true,
         cluster_id: Some("cluster-1".to_owned()),

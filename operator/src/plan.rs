@@ -15,6 +15,20 @@ use desired::{Desired, Difference};
 use pubsub_core::wire::admin::{
     BrokerDescription, BrokerStanding, TopicCreation, TopicDescription, TopicPatch,
 };
+use serde::Deserialize;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// What the cluster's health says about refused records. Partitions are named `TOPIC/PARTITION`.
+#[derive(Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Refusals {
+    /// Unlike a topic's description, this does not count replicas whose disk has stalled.
+    pub partitions_below_min_isr: BTreeSet<String>,
+    pub partitions_without_disk_space: BTreeSet<String>,
+    pub brokers_with_full_disk: Vec<u32>,
+}
 
 /// A snapshot of the state that the brokers report.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -26,6 +40,8 @@ pub struct Observed {
     /// Whether the topic was promoted from Kafka or by force. Such a promotion removes the
     /// retention limits that would delete unread records.
     pub may_exceed_retention: bool,
+    /// The partitions of all topics that accept no records.
+    pub refusals: Arc<Refusals>,
     /// The registered brokers.
     pub brokers: Vec<BrokerDescription>,
     /// Whether the responding broker knows of a controller. If it does not, it only reports its

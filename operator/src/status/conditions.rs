@@ -34,11 +34,11 @@ pub(super) fn judge(seen: &Seen<'_>) -> [Verdict; TYPES.len()] {
     let accepted = accepted(seen);
     let programmed = programmed(seen.outcome);
     let available = match described(seen) {
-        Ok(topic) => available(topic),
+        Ok((topic, observed)) => available(topic, observed),
         Err(verdict) => verdict,
     };
     let replicated = match described(seen) {
-        Ok(topic) => replicated(topic),
+        Ok((topic, _)) => replicated(topic),
         Err(verdict) => verdict,
     };
 
@@ -129,11 +129,11 @@ fn programmed(outcome: &Outcome) -> Verdict {
 
 /// Returns the topic if it exists and belongs to the `Topic` object being reconciled. Otherwise
 /// returns the verdict for both the `Available` and the `Replicated` condition.
-fn described<'a>(seen: &Seen<'a>) -> Result<&'a TopicDescription, Verdict> {
+fn described<'a>(seen: &Seen<'a>) -> Result<(&'a TopicDescription, &'a Observed), Verdict> {
     let topic = seen.observed.and_then(|observed| observed.topic.as_ref());
     let lacks_controller = seen.observed.is_some_and(|observed| !observed.controller);
 
-    match (seen.outcome, topic) {
+    match (seen.outcome, topic.zip(seen.observed)) {
         (Outcome::Unreachable(message), _) => Err(verdict(UNKNOWN, "BrokersUnreachable", message)),
         (Outcome::NoController(message), _) => Err(verdict(UNKNOWN, NO_CONTROLLER, message)),
         (Outcome::Abandoned(message), _) => Err(verdict(UNKNOWN, NO_OPERATOR, message)),
@@ -152,7 +152,7 @@ fn described<'a>(seen: &Seen<'a>) -> Result<&'a TopicDescription, Verdict> {
             NO_CONTROLLER,
             "the cluster has no controller right now",
         )),
-        (_, Some(topic)) => Ok(topic),
+        (_, Some(found)) => Ok(found),
         (_, None) => Err(verdict(FALSE, "NoLeader", "the topic does not exist")),
     }
 }
@@ -171,7 +171,7 @@ fn numbers(ids: &[u32]) -> String {
     text
 }
 
-fn available(topic: &TopicDescription) -> Verdict {
+fn available(topic: &TopicDescription, observed: &Observed) -> Verdict {
     let partitions_where = |test: &dyn Fn(&PartitionDescription) -> bool| -> Vec<u32> {
         let matching = topic.partitions.iter().filter(|partition| test(partition));
         matching.map(|partition| partition.id).collect()
@@ -183,6 +183,18 @@ fn available(topic: &TopicDescription) -> Verdict {
         return verdict(FALSE, "NoLeader", message);
     }
 
+    let refusals = &observed.refusals;
+    let name = |partition: &PartitionDescription| format!("{}/{}", topic.name, partition.id);
+    let full = partitions_where(&|it| refusals.partitions_without_disk_space.contains(&name(it)));
+    if !full.is_empty() {
+        let message = format!(
+            "broker {} has too little free disk space, so writes are refused by partition {}",
+            numbers(&refusals.brokers_with_full_disk),
+            numbers(&full)
+        );
+        return verdict(FALSE, "DiskFull", message);
+    }
+
     // When a topic's `min_isr` is raised, each partition keeps its former value until it has enough
     // in-sync replicas for the new value.
     let min_isr = |partition: &PartitionDescription| match partition.former_min_isr {
@@ -192,10 +204,15 @@ fn available(topic: &TopicDescription) -> Verdict {
     let is_below_min_isr = |partition: &PartitionDescription| {
         let needed = usize::try_from(min_isr(partition)).unwrap_or(usize::MAX);
         in_sync(topic, partition).count() < needed
+            || refusals.partitions_below_min_isr.contains(&name(partition))
     };
     let below = partitions_where(&is_below_min_isr);
     if below.is_empty() {
-        let message = "every partition accepts writes and serves reads";
+        let message = if observed.is_read_only {
+            "every partition serves reads; the topic is a mirror or is frozen"
+        } else {
+            "every partition accepts writes and serves reads"
+        };
         return verdict(TRUE, "Available", message);
     }
 

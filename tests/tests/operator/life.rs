@@ -474,3 +474,28 @@ async fn an_operator_that_is_installed_later_does_not_wait_for_a_release_that_is
     held_by(&space, "operator-1").await;
     space.ready("t").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a control plane: make operator"]
+async fn a_topic_on_full_disks_is_not_available() {
+    let space = space("full").await;
+    let reserve = (
+        "PUBSUB_MIN_FREE_BYTES".to_owned(),
+        (1_u64 << 60).to_string(),
+    );
+    let settings = Settings {
+        environment: [reserve].into(),
+        ..Settings::default()
+    };
+    let cluster = Cluster::ready(settings).await;
+    let _operator = Operator::of(
+        &space,
+        "operator-0",
+        &cluster,
+        &[("PUBSUB_RESYNC_SECONDS", "1")],
+    );
+
+    space.apply("t", &json!({})).await.unwrap();
+
+    space.until("t", "Available", "False", "DiskFull").await;
+}
