@@ -191,6 +191,8 @@ pub(crate) fn owner(name: &str, second: i64, generation: i64) -> Owner {
             .expect("a small number")
             .to_string(),
         transfer_to: None,
+        prefix: String::new(),
+        keeps_replication_factor: false,
     }
 }
 

@@ -2,6 +2,7 @@
 //! compete for the same topic. This module does no IO.
 
 use crate::crd::Topic;
+use pubsub_core::wire::admin::TopicDescription;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::fmt;
@@ -34,6 +35,17 @@ pub struct Owner {
         skip_serializing_if = "Option::is_none"
     )]
     pub transfer_to: Option<String>,
+    /// The tenant's prefix that was added to the declared name.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub prefix: String,
+    /// Whether the spec declares no replication factor, so that `pubsub restore` may set it.
+    #[serde(default, rename = "keepsReplicationFactor")]
+    pub keeps_replication_factor: bool,
+}
+
+/// Returns the UID of the object for which `pubsub restore` has marked a topic with this owner.
+pub(crate) fn restored_for(stored: &Value) -> Option<&str> {
+    stored["restoredFor"].as_str()
 }
 
 /// The namespace that a topic's records belong to, whether or not an object owns the topic.
@@ -71,6 +83,7 @@ impl Owner {
     /// that object yet.
     pub fn of(topic: &Topic) -> Option<Self> {
         let metadata = &topic.metadata;
+        let prefix = topic.topic_name().strip_suffix(topic.declared_name());
         Some(Self {
             kind: KIND.to_owned(),
             namespace: metadata.namespace.clone()?,
@@ -79,7 +92,20 @@ impl Owner {
             generation: metadata.generation?,
             created: metadata.creation_timestamp.as_ref()?.0.to_string(),
             transfer_to: topic.spec.transfer_to.clone(),
+            prefix: prefix.unwrap_or_default().to_owned(),
+            keeps_replication_factor: topic.spec.replication_factor.is_none(),
         })
+    }
+
+    /// Returns the prefixes that the topic's groups may have from before the current tenant.
+    pub(crate) fn earlier_prefixes(&self) -> impl Iterator<Item = &str> {
+        let own = Some(self.prefix.as_str()).filter(|prefix| !prefix.is_empty());
+        own.into_iter().chain([""])
+    }
+
+    /// Returns whether `pubsub restore` has marked a topic for this object.
+    pub(crate) fn is_restored_as(&self, topic: &TopicDescription) -> bool {
+        topic.config.owner.as_ref().and_then(restored_for) == Some(&self.uid)
     }
 
     /// Returns the namespaces whose objects may own this object's topic.
@@ -156,6 +182,8 @@ mod tests {
             generation: 1,
             created: created.to_owned(),
             transfer_to: None,
+            prefix: String::new(),
+            keeps_replication_factor: false,
         }
     }
 

@@ -193,7 +193,7 @@ fn refuse(objection: Objection, message: impl Into<String>) -> Plan {
 
 /// Decides what to do for an object.
 pub fn plan(spec: &TopicSpec, name: &str, claim: &Claim, observed: &Observed) -> Plan {
-    let desired = match supported(spec, &claim.prefix, observed) {
+    let mut desired = match supported(spec, &claim.prefix, observed) {
         Ok(desired) => desired,
         Err(message) => return refuse(Objection::NotSupported, message),
     };
@@ -221,6 +221,10 @@ pub fn plan(spec: &TopicSpec, name: &str, claim: &Claim, observed: &Observed) ->
         && let Err((objection, message)) = namespaces::check(name, observed.topic.as_ref(), claim)
     {
         return refuse(objection, message);
+    }
+
+    if let Some(topic) = observed.topic.as_ref().filter(|_| !claim.has_own_prefix) {
+        desired.keep_earlier_groups(&spec.retention.groups, claim, topic);
     }
 
     let planner = Planner {
