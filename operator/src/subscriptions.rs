@@ -30,6 +30,7 @@ use names::Known;
 use plan::{Firsts, Wanted};
 use pubsub_client::retry::RetryPolicy;
 use pubsub_client::transport::CallError;
+use pubsub_core::wire::admin::GroupStatus;
 use status::Outcome;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -249,7 +250,7 @@ async fn reconcile_one(
 ) -> (Key, Entry, bool) {
     let reconcile_all = async {
         let outcome = match planned {
-            Ok(wanted) => bring(&context.brokers, &wanted)
+            Ok(wanted) => bring(&context.brokers, wanted)
                 .await
                 .unwrap_or_else(|error| {
                     debug!(subscription = %key, %error, "brokers did not apply the request");
@@ -286,9 +287,29 @@ async fn reconcile_one(
     (key, entry, settled)
 }
 
+/// Chooses the group that already has a queue on the topic, if there is one. Returns its state.
+async fn settle_group(
+    brokers: &Brokers,
+    wanted: &mut Wanted,
+) -> Result<Option<GroupStatus>, CallError> {
+    let topic = &wanted.settings.topic;
+    let has_queue = |group: &GroupStatus| group.work.iter().any(|work| work.topic == *topic);
+
+    let current = brokers.group(&wanted.group.name).await?;
+    if !current.as_ref().is_some_and(has_queue) {
+        for earlier in &wanted.earlier_groups {
+            if let Some(found) = brokers.group(&earlier.name).await?.filter(has_queue) {
+                wanted.group = earlier.clone();
+                return Ok(Some(found));
+            }
+        }
+    }
+    Ok(current)
+}
+
 /// Applies the declared settings to a group if they differ, and returns the group's progress.
-async fn bring(brokers: &Brokers, wanted: &Wanted) -> Result<Outcome, CallError> {
-    let mut group = brokers.group(&wanted.group.name).await?;
+async fn bring(brokers: &Brokers, mut wanted: Wanted) -> Result<Outcome, CallError> {
+    let mut group = settle_group(brokers, &mut wanted).await?;
     if let Some(selected) = &wanted.selected {
         let settings = &wanted.settings;
         if !selected.is_met_by(settings, group.as_ref()) {

@@ -32,14 +32,18 @@ pub(super) fn other_namespace(object: &Subscription) -> Option<&str> {
         .filter(|named| Some(*named) != object.metadata.namespace.as_deref())
 }
 
+fn group_with(prefix: &str, object: &Subscription) -> Group {
+    Group {
+        name: prefixed(prefix, object.group()),
+        prefix: prefix.to_owned(),
+    }
+}
+
 /// Returns an object's group. If the status already names a group, that group is kept even if the
 /// tenant's prefix has changed, because the consumers' progress is stored under that name.
 pub(super) fn group(object: &Subscription, tenancy: &Tenancy) -> Result<Group, Outcome> {
     let namespace = Key::of(object).namespace;
-    let with = |prefix: &str| Group {
-        name: prefixed(prefix, object.group()),
-        prefix: prefix.to_owned(),
-    };
+    let with = |prefix: &str| group_with(prefix, object);
     let kept = object.status.as_ref().and_then(|status| {
         let group = with(status.group_prefix.as_deref().unwrap_or_default());
         // Reuse the status's group only if the topic is in this object's namespace. That group may
@@ -142,6 +146,25 @@ impl Known {
             );
             Outcome::Refused("TopicMissing", text)
         })
+    }
+
+    /// Returns the groups that an object may have had on a topic from before the current tenant.
+    /// Only its status records which one, and a restored object has none.
+    pub(super) fn earlier_groups(&self, object: &Subscription) -> Vec<Group> {
+        let namespace = Key::of(object).namespace;
+        let topic = self.own_topic(object, &object.spec.topic).ok();
+        let owner = topic
+            .filter(|topic| {
+                other_namespace(object).is_none()
+                    && !self.tenancy.is_own_topic(&namespace, &topic.name)
+            })
+            .and_then(|topic| Owner::read(topic.config.owner.as_ref()?));
+
+        let prefixes = owner.iter().flat_map(Owner::earlier_prefixes);
+        prefixes
+            .map(|prefix| group_with(prefix, object))
+            .filter(|group| !self.tenancy.is_foreign_group(&namespace, &group.name))
+            .collect()
     }
 
     /// Returns the topic that an object consumes.

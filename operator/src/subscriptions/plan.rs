@@ -24,6 +24,8 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Wanted {
     pub(super) group: Group,
+    /// The groups to continue instead, if one has a queue on the topic and `group` has none.
+    pub(super) earlier_groups: Vec<Group>,
     /// All work queue settings of the group for the topic. A setting that the spec omits is reset
     /// to its default. The exception is `paused`, which stays unchanged if the spec omits it.
     pub(super) settings: WorkSettings,
@@ -167,8 +169,12 @@ pub(super) fn plan(
         settings = settings.without_new_defaults();
     }
     settings.paused = spec.paused;
+
+    let mut earlier_groups = known.earlier_groups(object);
+    earlier_groups.retain(|it| *it != group && firsts.before(object, it, known).is_none());
     Ok(Wanted {
         group,
+        earlier_groups,
         partitions,
         selected,
         settings,
