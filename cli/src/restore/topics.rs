@@ -2,13 +2,16 @@
 
 use crate::backup::SavedTopic;
 use crate::exit::Failure;
+use crate::signals::say;
 use pubsub_client::Client;
 use pubsub_client::admin::{Admin, Guard};
 use pubsub_client::backup::Backup;
+use pubsub_client::transport::CallError;
 use pubsub_core::control::image::TopicConfig;
 use pubsub_core::control::kafka_settings::without_field;
 use pubsub_core::wire::admin::{TopicCreation, TopicDescription, TopicPatch};
 use pubsub_core::wire::error::ProblemCode;
+use serde_json::Value;
 
 /// Creates a topic unless it already exists. Leaves out limits such as retention, because they
 /// could reject or immediately delete restored records. Returns true if the topic already exists
@@ -22,6 +25,9 @@ pub(super) async fn create(
     match admin.topic(&topic.name).await {
         Ok(found) => {
             complete(client, topic, &found).await?;
+            if rf.is_none() {
+                replicate_as_saved(client, topic, &found.config).await?;
+            }
             return Ok(found.config.owner.is_some());
         }
         Err(error) if error.problem_code() == Some(ProblemCode::TopicNotFound) => {}
@@ -82,6 +88,39 @@ async fn complete(
             .await?;
     } else if grows {
         return Err(mismatch());
+    }
+    Ok(())
+}
+
+/// Gives an empty topic its saved replication factor, if its `Topic` resource declares none.
+async fn replicate_as_saved(
+    client: &Client,
+    saved: &SavedTopic,
+    found: &TopicConfig,
+) -> Result<(), Failure> {
+    let is_undeclared = |owner: &Value| owner["keepsReplicationFactor"] == true;
+    if !found.owner.as_ref().is_some_and(is_undeclared)
+        || found.replication_factor == saved.config.replication_factor
+        || !is_unused(client, &saved.name, saved.partitions).await?
+    {
+        return Ok(());
+    }
+
+    let change = TopicPatch::default()
+        .with_replication_factor(Some(saved.config.replication_factor))
+        .with_min_isr(Some(saved.config.min_isr));
+    let admin = client.admin();
+    match admin
+        .patch_topic(&saved.name, &change, &Guard::default())
+        .await
+    {
+        Ok(_) => {}
+        // The new release may have fewer brokers, which must not keep the records out.
+        Err(error @ CallError::Refused { .. }) => say(&format!(
+            "[WARN] topic {} keeps its {} replica(s): {error}",
+            saved.name, found.replication_factor
+        )),
+        Err(error) => return Err(error.into()),
     }
     Ok(())
 }
