@@ -2,6 +2,7 @@
 
 mod fill;
 mod import;
+mod owners;
 mod queues;
 mod state;
 mod topics;
@@ -19,6 +20,7 @@ use clap::Args;
 use fill::Fill;
 use futures::StreamExt;
 use import::Import;
+use owners::Namespaces;
 use pubsub_client::Client;
 use pubsub_client::backup::Backup;
 use pubsub_client::transport::CallError;
@@ -288,6 +290,15 @@ impl<'a> Restore<'a> {
             return None;
         }
 
+        let admin = self.client.admin();
+        let namespaces = &match Namespaces::read(&admin, &self.manifest.topics).await {
+            Ok(namespaces) => namespaces,
+            Err(error) => {
+                failures.add_about("topics".to_owned(), error.into());
+                return None;
+            }
+        };
+
         let mut targets = self.prepare(failures).await?;
         let absent = self.fill(&targets, failures).await?;
         targets.retain(|target| !failures.has(&target.topic.name));
@@ -306,7 +317,13 @@ impl<'a> Restore<'a> {
             let groups = groups_of
                 .get(target.topic.name.as_str())
                 .map_or(&[][..], Vec::as_slice);
-            async move { (target, groups, self.finish(*target, groups).await) }
+            async move {
+                (
+                    target,
+                    groups,
+                    self.finish(*target, groups, namespaces).await,
+                )
+            }
         });
         let mut finishing = futures::stream::iter(finishing).buffered(AT_ONCE);
         let mut topics = Vec::new();
@@ -322,7 +339,6 @@ impl<'a> Restore<'a> {
             self.can_continue().await.then_some(())?;
         }
         // Only now, because a queue that is being restored would otherwise get their defaults.
-        let admin = self.client.admin();
         queues::store_selectors(&admin, self.manifest, failures).await;
 
         // Restore tenants and grants last. If grants were restored earlier, applications could
@@ -523,6 +539,7 @@ impl<'a> Restore<'a> {
             owned,
         }: Target<'a>,
         groups: &[&SavedGroup],
+        namespaces: &Namespaces,
     ) -> Failures {
         let backup = Backup::new(&self.client);
         let admin = self.client.admin();
@@ -568,7 +585,7 @@ impl<'a> Restore<'a> {
             if owned {
                 Ok(())
             } else {
-                topics::bound(&admin, topic).await
+                topics::bound(&admin, topic, namespaces.owner_of(topic)).await
             }
         };
         if let Err(failure) = finished.await {

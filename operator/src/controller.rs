@@ -73,6 +73,8 @@ pub struct Controller {
     /// The consumer groups of each topic that has any. `None` until the groups have been fetched
     /// from the brokers.
     groups: Option<BTreeMap<String, GroupsStatus>>,
+    /// The topics that `pubsub restore` has marked, by the UID of their object.
+    restored: BTreeMap<String, String>,
     /// Whether all objects have been listed.
     listed: bool,
     /// The tenants, once they have been listed.
@@ -89,6 +91,7 @@ impl Controller {
             queue: Queue::default(),
             passes: JoinSet::new(),
             groups: None,
+            restored: BTreeMap::new(),
             listed: false,
             tenancy: None,
             pulse,
@@ -179,12 +182,14 @@ impl Controller {
                 let of_topic = groups.get(entry.topic.topic_name());
                 of_topic.cloned().unwrap_or_default()
             });
+            let uid = entry.topic.metadata.uid.as_ref();
             let job = Job {
                 topic: Arc::clone(&entry.topic),
                 rival: self.objects.rival(&key),
                 foreign_rival: self.objects.foreign_rival(&key),
                 heir: self.objects.heir(&key, &tenancy),
                 is_orphaning: entry.is_orphaning,
+                restored: uid.and_then(|uid| self.restored.get(uid)).cloned(),
                 tenancy,
                 groups,
                 generation_since: entry.generation_since,
@@ -377,6 +382,8 @@ impl Controller {
         self.groups = survey.groups.or(self.groups.take());
 
         let Some(owners) = survey.owners else { return };
+        self.restored = survey::restored(&owners);
+
         let watched = &self.context.config.place.watched;
         let unmanaged = survey::unmanaged(&owners, watched, &self.objects);
         let count = i64::try_from(unmanaged.len()).unwrap_or(i64::MAX);

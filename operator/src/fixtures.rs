@@ -170,6 +170,7 @@ pub(crate) fn job(topic: Topic) -> Job {
         foreign_rival: None,
         heir: None,
         is_orphaning: false,
+        restored: None,
         groups: None,
         generation_since: Instant::now(),
         observed_at: None,

@@ -342,6 +342,9 @@ impl Planner<'_> {
         let differences = self.desired.differences(topic);
 
         match self.spec.adoption_policy {
+            _ if self.claim.me.is_restored_as(topic) => {
+                self.change(topic, Why::Adopted, take_ownership)
+            }
             AdoptionPolicy::Never => {
                 let message = format!(
                     "topic {name} exists and no Topic owns it; adoptionPolicy Never leaves it alone"
@@ -379,6 +382,7 @@ impl Planner<'_> {
 
         let is_owner = matches!(why, Why::Updated | Why::Drifted);
         if let Some(message) = shrinks
+            && !self.claim.me.is_restored_as(topic)
             && (!is_owner || differences.is_empty())
         {
             return Plan::Wait {

@@ -77,6 +77,8 @@ pub struct Job {
     pub heir: Option<Owner>,
     /// Whether the object was deleted with `--cascade=orphan`.
     pub is_orphaning: bool,
+    /// The topic that `pubsub restore` had marked for this object at the last survey.
+    pub restored: Option<String>,
     /// The consumer groups that read the topic, or `None` if they are unknown. If the topic is
     /// known to have no groups, the count is zero.
     pub groups: Option<GroupsStatus>,

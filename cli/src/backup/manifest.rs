@@ -474,9 +474,10 @@ impl Manifest {
     /// Renames the backup's only topic. A queue that uses the default dead-letter topic switches to
     /// the default for the new name.
     pub(crate) fn rename(&mut self, name: &str) {
-        self.topics
-            .iter_mut()
-            .for_each(|topic| name.clone_into(&mut topic.name));
+        for topic in &mut self.topics {
+            name.clone_into(&mut topic.name);
+            topic.config.owner = None;
+        }
         for group in &mut self.groups {
             // They are about the topics with the original names.
             group.selectors.clear();

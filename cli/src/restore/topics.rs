@@ -157,11 +157,17 @@ async fn is_unused(client: &Client, topic: &str, partitions: u32) -> Result<bool
 }
 
 /// Applies the topic's saved settings, such as retention limits. `create` leaves them out so that
-/// they do not interfere with restoring the records.
-pub(super) async fn bound(admin: &Admin, topic: &SavedTopic) -> Result<(), Failure> {
+/// they do not interfere with restoring the records. The owner comes last too, because the operator
+/// then takes the topic for complete.
+pub(super) async fn bound(
+    admin: &Admin,
+    topic: &SavedTopic,
+    owner: Option<Value>,
+) -> Result<(), Failure> {
     let change = TopicPatch::like(&topic.config)
         .with_replication_factor(None)
-        .with_min_isr(None);
+        .with_min_isr(None)
+        .with_owner(owner.map(Some));
     if change != TopicPatch::default() {
         admin
             .patch_topic(&topic.name, &change, &Guard::default())

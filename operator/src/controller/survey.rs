@@ -4,7 +4,7 @@ use super::objects::{Key, Objects};
 use crate::brokers::Brokers;
 use crate::config::Watched;
 use crate::crd::GroupsStatus;
-use crate::owner::{Assignment, Owner};
+use crate::owner::{Assignment, Owner, restored_for};
 use crate::queue::jittered;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -62,6 +62,15 @@ fn renewed(found: Option<Groups>, unanswered: &mut u32) -> Option<Groups> {
         unanswered.saturating_add(1)
     };
     found.or_else(|| (*unanswered >= UNANSWERED_MAX).then(Groups::new))
+}
+
+/// Returns the topics that `pubsub restore` has marked, by the UID of their object.
+pub(super) fn restored(owners: &BTreeMap<String, Option<Value>>) -> BTreeMap<String, String> {
+    let marked = owners.iter().filter_map(|(topic, stored)| {
+        let uid = restored_for(stored.as_ref()?)?;
+        Some((uid.to_owned(), topic.clone()))
+    });
+    marked.collect()
 }
 
 /// Returns the topics that neither a `Topic` object nor another tool owns. The operator cannot see

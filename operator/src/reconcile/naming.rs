@@ -4,7 +4,7 @@
 //! The name is written to the object's status before the topic is created. Once the status also has
 //! the topic's id, the name is final. Topics cannot be renamed, so an object must keep using that
 //! name even if its tenant's prefix is added or changed later. Otherwise the object would lose its
-//! records.
+//! records. For the same reason, it gives up an empty topic once its earlier one has been restored.
 
 use super::kubernetes::apply_status_if_unchanged;
 use super::{Again, Found, Pass};
@@ -15,6 +15,7 @@ use crate::plan::Objection;
 use crate::status::{self, Differs, Outcome, Seen};
 use crate::tenancy::{self, NOT_A_TENANT, Standing, Tenancy, prefixed};
 use kube::Api;
+use pubsub_client::transport::CallError;
 use pubsub_core::access::source_topic;
 use pubsub_core::ids::TopicName;
 use tracing::warn;
@@ -108,7 +109,53 @@ impl Pass<'_> {
             self.report_refusal(Objection::NameConflict, &message).await;
             return refused(Objection::NameConflict, message);
         }
-        Ok(None)
+        self.return_to_restored().await
+    }
+
+    /// Exchanges the object's topic for the one that it had in a restored backup.
+    async fn return_to_restored(&mut self) -> Result<Option<Found>, kube::Error> {
+        let restored = self.job.restored.clone().filter(|name| {
+            *name != self.name
+                && name.ends_with(self.topic.declared_name())
+                && !self.job.tenancy.is_foreign_topic(&self.me.namespace, name)
+                && !self.topic.spec.paused
+        });
+        let Some(name) = restored else {
+            return Ok(None);
+        };
+
+        let outcome = match self.make_way_for(&name).await {
+            Ok(false) => return Ok(None),
+            Ok(true) => {
+                let text = format!(
+                    "the restored topic {name} replaces the empty topic {}",
+                    self.name
+                );
+                self.note("Restored", &text).await;
+                return self.rename(name).await.map(Some);
+            }
+            Err(error) if error.problem().is_some() => {
+                let rejected = Outcome::Rejected(format!(
+                    "this Topic's records were restored to topic {name}, but topic {} cannot be replaced: \
+                     {error}. Move the records that you need, and delete one of the two topics",
+                    self.name
+                ));
+                self.observe().await.err().unwrap_or(rejected)
+            }
+            Err(_) => Outcome::Unreachable(self.unreachable()),
+        };
+        Ok(Some(Found::new(outcome, Again::BackOff)))
+    }
+
+    /// Deletes the object's topic if it is empty. Returns false if `restored` has lost its mark.
+    async fn make_way_for(&self, restored: &str) -> Result<bool, CallError> {
+        let brokers = &self.context.brokers;
+        let found = brokers.confirmed(restored).await?;
+        if !found.is_some_and(|topic| self.me.is_restored_as(&topic)) {
+            return Ok(false);
+        }
+        brokers.delete(&self.name, &self.me.uid, true).await?;
+        Ok(true)
     }
 
     /// Returns whether the object must wait because its namespace is about to become a tenant and
