@@ -82,7 +82,7 @@ model: ## Check the models of election and replication, and that each weakened r
 simulate-coverage: setup ## Like simulate, and report which lines of the broker were reached
 	@scripts/simulate.sh coverage
 
-operator: helm ## Test the operator and the chart against a real Kubernetes API
+operator: helm ## Test the operator and the chart against a real Kubernetes API (RESTORE_SEEDS=0..50)
 	cargo build --workspace --bins --tests
 	cargo test $(KUBERNETES_TESTS) --test operator --test chart -- --include-ignored
 

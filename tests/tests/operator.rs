@@ -25,6 +25,8 @@ mod life;
 mod many;
 #[path = "operator/namespaces.rs"]
 mod namespaces;
+#[path = "operator/restore.rs"]
+mod restore;
 #[path = "operator/rollouts.rs"]
 mod rollouts;
 #[path = "operator/samples.rs"]

@@ -13,7 +13,7 @@ fn object(kind: &str, name: &str, spec: &Value) -> String {
         .to_string()
 }
 
-async fn apply(space: &Space, kind: &str, name: &str, spec: Value) {
+pub(super) async fn apply(space: &Space, kind: &str, name: &str, spec: Value) {
     let arguments = ["-n", &space.name, "apply", "-f", "-"];
     space
         .server
@@ -22,7 +22,7 @@ async fn apply(space: &Space, kind: &str, name: &str, spec: Value) {
         .unwrap();
 }
 
-async fn delete(space: &Space, object: &str) {
+pub(super) async fn delete(space: &Space, object: &str) {
     space
         .server
         .kubectl(&["-n", &space.name, "delete", object, "--timeout=45s"])
@@ -32,7 +32,7 @@ async fn delete(space: &Space, object: &str) {
 
 /// Waits until the `Ready` condition of a Kubernetes object has the given reason, and returns the
 /// object's status.
-async fn until(space: &Space, object: &str, reason: &str) -> Value {
+pub(super) async fn until(space: &Space, object: &str, reason: &str) -> Value {
     eventually(
         &format!("{object} in {} is {reason}", space.name),
         TOPIC_DEADLINE,
@@ -53,7 +53,7 @@ async fn until(space: &Space, object: &str, reason: &str) -> Value {
     .await
 }
 
-async fn make_tenant(space: &Space, spec: Value) {
+pub(super) async fn make_tenant(space: &Space, spec: Value) {
     apply(space, "Tenant", &space.name, spec).await;
     until(space, &format!("tenant/{}", space.name), "InForce").await;
 }

@@ -1,0 +1,359 @@
+//! Whatever changes a release went through, its manifests and its backup give the same one again.
+
+use super::tenants::{apply, delete, make_tenant, until};
+use super::{ask, described};
+use anyhow::{Context, ensure};
+use pubsub_tests::apiserver::{ApiServer, Operator, Space, TOPIC_DEADLINE};
+use pubsub_tests::cluster::await_condition::eventually;
+use pubsub_tests::cluster::process::binary;
+use pubsub_tests::cluster::{Cluster, SECRET, Settings};
+use rand::prelude::*;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use tempfile::TempDir;
+
+const STEPS: usize = 20;
+
+/// The resources of one namespace. A Subscription has the name of its Topic.
+#[derive(Default)]
+struct Manifests {
+    prefix: Option<&'static str>,
+    topics: BTreeMap<String, Value>,
+    subscriptions: BTreeMap<String, Value>,
+}
+
+struct Release<'a> {
+    team: &'a Space,
+    cluster: Cluster,
+    operator: Operator,
+    manifests: Manifests,
+}
+
+impl<'a> Release<'a> {
+    async fn install(team: &'a Space, manifests: Manifests) -> Self {
+        let cluster = Cluster::ready(Settings::default()).await;
+        let home = team.server.namespace("home").await;
+        let settings = [
+            ("PUBSUB_TENANCY", "true"),
+            ("PUBSUB_WATCH", &team.name),
+            ("PUBSUB_RESYNC_SECONDS", "1"),
+            ("PUBSUB_CLUSTER_SECRET", SECRET),
+        ];
+        let operator = Operator::of(&home, "operator-0", &cluster, &settings);
+        let mut release = Self {
+            team,
+            cluster,
+            operator,
+            manifests: Manifests::default(),
+        };
+
+        if let Some(prefix) = manifests.prefix {
+            release.set_prefix(prefix).await;
+        }
+        for (name, spec) in manifests.topics {
+            release.declare(&name, spec).await;
+        }
+        for (name, spec) in manifests.subscriptions {
+            release.subscribe(&name, spec).await;
+        }
+        release
+    }
+
+    /// Removes the brokers and all resources. No Topic has a finalizer.
+    async fn lose(self) -> Manifests {
+        self.operator.kill();
+        let all = ["-n", &self.team.name, "delete", "pst,pss,tenants", "--all"];
+        self.team.server.kubectl(&all).await.unwrap();
+        self.manifests
+    }
+
+    async fn pubsub(&self, arguments: &[&str]) {
+        let mut command = tokio::process::Command::new(binary("pubsub"));
+        command
+            .args(arguments)
+            .env("PUBSUB_BROKERS", self.cluster.urls().join(","));
+        let output = command.kill_on_drop(true).output().await.unwrap();
+        assert!(output.status.success(), "{arguments:?}: {output:?}");
+    }
+
+    async fn get(&self, path: &str) -> Value {
+        ask(&self.cluster, "GET", path, &Value::Null).await
+    }
+
+    async fn set_prefix(&mut self, prefix: &'static str) {
+        if self.manifests.prefix.replace(prefix).is_some() {
+            delete(self.team, &format!("tenant/{}", self.team.name)).await;
+        }
+        make_tenant(self.team, json!({"prefix": prefix})).await;
+    }
+
+    /// Waits until the brokers have the spec of a Topic, and returns its topic.
+    async fn topic(&self, name: &str) -> Value {
+        eventually("the spec is applied", TOPIC_DEADLINE, async || {
+            let object = self.team.get(name).await?;
+            let topic = described(&self.cluster, object.topic_name())
+                .await
+                .context("no topic")?;
+            ensure!(
+                topic["config"]["owner"]["generation"] == json!(object.metadata.generation)
+                    && object.had_topic(),
+                "{:?}",
+                object.status
+            );
+            ensure!(
+                items(&topic["partitions"])
+                    .all(|it| it["adding"].is_null() && it["removing"].is_null())
+            );
+            Ok(topic)
+        })
+        .await
+    }
+
+    async fn declare(&mut self, name: &str, mut spec: Value) {
+        spec["deletionPolicy"] = json!("Retain");
+        self.team.apply(name, &spec).await.unwrap();
+        self.manifests.topics.insert(name.to_owned(), spec);
+        self.topic(name).await;
+    }
+
+    async fn subscribe(&mut self, name: &str, spec: Value) {
+        apply(self.team, "Subscription", name, spec.clone()).await;
+        until(self.team, &format!("pss/{name}"), "Ready").await;
+        self.manifests.subscriptions.insert(name.to_owned(), spec);
+    }
+
+    /// Publishes three records. With a Subscription, finishes one job and gives up another.
+    async fn work(&self, name: &str, step: usize) {
+        let topic = self.topic(name).await["name"].take();
+        for index in 0..3 {
+            let record = json!({"key": format!("{step}-{index}"), "value": step});
+            let path = format!("/topics/{}/publish", text(&topic));
+            ask(&self.cluster, "POST", &path, &record).await;
+        }
+        if !self.manifests.subscriptions.contains_key(name) {
+            return;
+        }
+
+        let group = until(self.team, &format!("pss/{name}"), "Ready").await["group"].take();
+        for verdict in ["done", "dead"] {
+            let take = json!({"topic": topic, "group_id": group, "max_records": 1});
+            let taken = ask(&self.cluster, "POST", "/take", &take).await;
+            let ack = json!({"topic": topic, "group_id": group, verdict: [taken["records"][0]["receipt"]]});
+            ask(&self.cluster, "POST", "/ack", &ack).await;
+        }
+    }
+
+    /// Changes a setting that the operator does not revert.
+    async fn alter(&self, name: &str, random: &mut StdRng) {
+        let topic = self.topic(name).await;
+        let grown = format!("--partitions {}", items(&topic["partitions"]).count() + 1);
+        let changes = [
+            (None, grown.as_str()),
+            (None, "--kafka-setting delete.retention.ms=7000"),
+            (Some("partitioner"), "--partitioner murmur2"),
+            (Some("replicationFactor"), "--rf 2 --min-isr 1"),
+        ];
+        let (field, flags) = changes.choose(random).unwrap();
+        if field.is_none_or(|field| self.manifests.topics[name][field].is_null()) {
+            let line = format!("topic alter {} {flags}", text(&topic["name"]));
+            self.pubsub(&Vec::from_iter(line.split(' '))).await;
+        }
+    }
+
+    /// Deletes a Topic, whose records stay in the namespace.
+    async fn abandon(&mut self, name: &str) {
+        let path = format!("/admin/topics/{}", text(&self.topic(name).await["name"]));
+        self.manifests.topics.remove(name);
+        delete(self.team, &format!("pst/{name}")).await;
+        eventually("the topic is released", TOPIC_DEADLINE, async || {
+            ensure!(self.get(&path).await["config"]["owner"]["kind"] == "Namespace");
+            Ok(())
+        })
+        .await;
+    }
+
+    async fn change(&mut self, step: usize, random: &mut StdRng) {
+        let Manifests {
+            prefix,
+            topics,
+            subscriptions,
+        } = &self.manifests;
+        let name = topics.keys().choose(random).unwrap().clone();
+        let is_subscribed = subscriptions.contains_key(&name);
+
+        match random.random_range(0..12) {
+            0 if prefix.is_none() => self.set_prefix("team.").await,
+            1 | 2 => self.declare(&format!("t{step}"), spec(random, 2)).await,
+            3 => {
+                let partitions = items(&self.topic(&name).await["partitions"]).count();
+                self.declare(&name, spec(random, partitions)).await;
+            }
+            4 | 5 => self.alter(&name, random).await,
+            6 if !is_subscribed && topics.len() > 1 => self.abandon(&name).await,
+            7 | 8 if !is_subscribed => {
+                self.subscribe(&name, json!({"topic": name, "maxAttempts": step + 1}))
+                    .await
+            }
+            _ => self.work(&name, step).await,
+        }
+    }
+
+    /// Returns what users see of the resources, topics and groups. Ids differ after a restore.
+    async fn state(&self) -> BTreeMap<String, Value> {
+        let mut state = BTreeMap::new();
+        for topic in items(&self.get("/admin/topics").await["topics"]) {
+            let name = text(&topic["name"]);
+            let mut config = topic["config"].clone();
+            config["owner"] = pick(&config["owner"], &["kind", "namespace", "name"]);
+            state.insert(format!("settings of {name}"), config);
+
+            for partition in items(&topic["partitions"]).map(|it| &it["id"]) {
+                let path = format!("/topics/{name}/records?from=earliest&partition={partition}");
+                state.insert(
+                    format!("{name}/{partition}"),
+                    self.get(&path).await["records"].take(),
+                );
+            }
+        }
+
+        for name in self.manifests.subscriptions.keys() {
+            let status = until(self.team, &format!("pss/{name}"), "Ready").await;
+            let group = self
+                .get(&format!("/groups/{}", text(&status["group"])))
+                .await;
+            let progress =
+                items(&group["partitions"]).map(|it| pick(it, &["topic", "partition", "lag"]));
+            let queues = items(&group["work"])
+                .map(|it| pick(it, &["topic", "max_attempts", "dead_letter_topic"]));
+            state.insert(
+                format!("Subscription {name}"),
+                pick(&status, &["topicName", "group"]),
+            );
+            state.insert(format!("group of {name}"), progress.chain(queues).collect());
+        }
+        state
+    }
+
+    /// Backs up, and restores into a new release as the manual says.
+    async fn check_restore(self) {
+        let directory = TempDir::new().unwrap();
+        let backup = directory.path().to_str().unwrap();
+        self.pubsub(&["backup", backup]).await;
+        let expected = self.state().await;
+
+        let restored = Self::install(self.team, self.lose().await).await;
+        restored.pubsub(&["restore", backup]).await;
+
+        eventually(
+            "the resources have their topics",
+            TOPIC_DEADLINE,
+            async || {
+                let topics = restored.get("/admin/topics").await.to_string();
+                ensure!(!topics.contains("restoredFor"), "{topics}");
+                Ok(())
+            },
+        )
+        .await;
+        eventually("the release is as before", TOPIC_DEADLINE, async || {
+            let found = restored.state().await;
+            for key in expected.keys().chain(found.keys()) {
+                let (before, after) = (json!(expected.get(key)), json!(found.get(key)));
+                ensure!(before == after, "{key} was {before}, and is {after}");
+            }
+            Ok(())
+        })
+        .await;
+        restored.lose().await;
+    }
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap()
+}
+
+fn pick(object: &Value, fields: &[&str]) -> Value {
+    fields.iter().map(|field| object[field].clone()).collect()
+}
+
+/// Returns a spec with a random half of some settings. None of them deletes a record in this test.
+fn spec(random: &mut StdRng, partitions: usize) -> Value {
+    let mut spec = json!({"partitions": partitions});
+    let cleanups = [
+        ("retention", json!({"duration": "7d"})),
+        ("retention", json!({"groups": ["idle"]})),
+        ("cleanupPolicy", json!("Compact")),
+    ];
+    for (field, value) in [
+        cleanups.choose(random).unwrap().clone(),
+        ("partitioner", json!("Murmur2")),
+        ("replicationFactor", json!(random.random_range(2..=3))),
+        ("kafkaSettings", json!({"min.compaction.lag.ms": "3600000"})),
+        ("dedupWindow", json!("10m")),
+    ] {
+        if random.random() {
+            spec[field] = value;
+        }
+    }
+    spec
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a control plane: make operator"]
+async fn a_release_is_restored_after_random_changes() {
+    let seeds = std::env::var("RESTORE_SEEDS").unwrap_or_else(|_| "0..2".to_owned());
+    let (first, end) = seeds.split_once("..").expect("a range such as 0..50");
+    let team = ApiServer::separate().await.namespace("team").await;
+
+    for seed in first.parse().unwrap()..end.parse().unwrap() {
+        eprintln!("seed {seed}");
+        let random = &mut StdRng::seed_from_u64(seed);
+        let mut release = Release::install(&team, Manifests::default()).await;
+        release.declare("first", spec(random, 1)).await;
+        for step in 0..STEPS {
+            release.change(step, random).await;
+        }
+        release.check_restore().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a control plane: make operator"]
+async fn topics_and_groups_are_restored_under_their_names_from_before_a_prefix() {
+    let team = ApiServer::separate().await.namespace("team").await;
+    let mut release = Release::install(&team, Manifests::default()).await;
+    for (name, next_prefix) in [("invoices", "old."), ("orders", "new.")] {
+        let spec = json!({"retention": {"groups": ["idle"]}, "adoptionPolicy": "Never"});
+        release.declare(name, spec).await;
+        release.subscribe(name, json!({"topic": name})).await;
+        release.work(name, 0).await;
+        release.set_prefix(next_prefix).await;
+    }
+
+    let held = release.topic("invoices").await["config"].to_string();
+    assert!(held.contains("idle") && !held.contains(".idle"), "{held}");
+    release.check_restore().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a control plane: make operator"]
+async fn a_topic_with_records_does_not_make_way_for_a_restored_one() {
+    let team = ApiServer::separate().await.namespace("team").await;
+    let mut release = Release::install(&team, Manifests::default()).await;
+    release.declare("jobs", json!({})).await;
+    release.work("jobs", 0).await;
+
+    let uid = team.get("jobs").await.unwrap().metadata.uid;
+    let owner = json!({"kind": "Namespace", "namespace": team.name, "restoredFor": uid});
+    let marked = json!({"name": "old.jobs", "owner": owner});
+    ask(&release.cluster, "POST", "/admin/topics", &marked).await;
+
+    team.until("jobs", "Ready", "False", "RejectedByBroker")
+        .await;
+    assert_eq!(items(&release.state().await["jobs/0"]).count(), 3);
+    release.pubsub(&["topic", "delete", "jobs", "--yes"]).await;
+    assert_eq!(team.ready("jobs").await.topic_name(), "old.jobs");
+}
