@@ -15,25 +15,27 @@ pub(crate) struct Failure {
     code: u8,
     text: String,
     hints: Vec<String>,
+    problem: Option<ProblemCode>,
 }
 
 impl Failure {
-    /// A local failure, as opposed to an error from a broker.
-    pub(crate) fn local(text: impl Into<String>) -> Self {
+    fn new(code: u8, text: impl Into<String>) -> Self {
         Self {
-            code: 1,
+            code,
             text: text.into(),
             hints: Vec::new(),
+            problem: None,
         }
+    }
+
+    /// A local failure, as opposed to an error from a broker.
+    pub(crate) fn local(text: impl Into<String>) -> Self {
+        Self::new(1, text)
     }
 
     /// An invalid argument that clap could not check.
     pub(crate) fn usage(text: impl Into<String>) -> Self {
-        Self {
-            code: 2,
-            text: text.into(),
-            hints: Vec::new(),
-        }
+        Self::new(2, text)
     }
 
     /// No broker responded.
@@ -48,11 +50,7 @@ impl Failure {
             "is a cluster running? `pubsub local` starts one. To connect to a cluster at another address, \
              use --brokers or PUBSUB_BROKERS"
         };
-        Self {
-            code: 3,
-            text,
-            hints: vec![hint.to_owned()],
-        }
+        Self::new(3, text).hint(hint)
     }
 
     /// A broker rejected the request.
@@ -63,16 +61,13 @@ impl Failure {
             code: 4,
             text,
             hints: hint.into_iter().map(str::to_owned).collect(),
+            problem: Some(code),
         }
     }
 
     /// The user interrupted the command.
     pub(crate) fn interrupted(text: impl Into<String>) -> Self {
-        Self {
-            code: 130,
-            text: text.into(),
-            hints: Vec::new(),
-        }
+        Self::new(130, text)
     }
 
     /// Appends a hint on what to do next.
@@ -112,6 +107,11 @@ impl Failure {
     /// Returns whether repeating the command's request cannot help.
     pub(crate) fn is_rejection(&self) -> bool {
         matches!(self.code, 2 | 4)
+    }
+
+    /// Returns whether the cluster lacks a feature, which it may get once all its brokers are up.
+    pub(crate) fn is_unsupported(&self) -> bool {
+        self.problem == Some(ProblemCode::Unsupported)
     }
 
     /// Prefixes the message with the number of the input line that failed. Line 0 means the whole
@@ -210,26 +210,14 @@ impl From<CallError> for Failure {
             CallError::Unavailable { last, .. }
                 if last.contains(ProblemCode::RateLimited.as_str()) =>
             {
-                Self {
-                    code: 3,
-                    text,
-                    hints: Vec::new(),
-                }
-                .hint(QUOTA_HINT)
+                Self::new(3, text).hint(QUOTA_HINT)
             }
             CallError::Unavailable { .. } => Self::unreached(text),
-            CallError::Unknown { .. } => Self {
-                code: 5,
-                text,
-                hints: Vec::new(),
-            }
-            .hint("the request may have succeeded: check whether it took effect before you retry"),
-            CallError::Malformed { .. } => Self {
-                code: 1,
-                text,
-                hints: Vec::new(),
-            }
-            .hint("is this a Pubsub broker, and is its version compatible with this program?"),
+            CallError::Unknown { .. } => Self::new(5, text).hint(
+                "the request may have succeeded: check whether it took effect before you retry",
+            ),
+            CallError::Malformed { .. } => Self::new(1, text)
+                .hint("is this a Pubsub broker, and is its version compatible with this program?"),
         }
     }
 }

@@ -164,7 +164,11 @@ impl<'a> Worker<'a> {
                     has_started = true;
                     self.session(&plan, Goal::Forever).await;
                 }
-                Err(failure) if failure.is_rejection() && !has_started => return failure,
+                Err(failure)
+                    if !has_started && failure.is_rejection() && !failure.is_unsupported() =>
+                {
+                    return failure;
+                }
                 Err(failure) => self.retry_after(&failure).await,
             }
         }
