@@ -319,7 +319,11 @@ impl Monitor {
         let mut faults = BTreeSet::new();
         let mut handicaps = BTreeSet::new();
         for (broker, report) in self.reports() {
+            // The only broker has no peer to compare with, or to hand its work to.
+            let is_slow_alone = image.brokers.len() == 1
+                && report.sync.best_ms >= SLOW_SYNC_MS * self.timeout_scale;
             let states = [
+                (Cause::DiskSlow, is_slow_alone),
                 (Cause::DiskStalled, self.is_stalled(report)),
                 (Cause::DiskFull, report.disk_full),
                 (Cause::CorruptData, report.corrupt),

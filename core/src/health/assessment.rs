@@ -83,7 +83,7 @@ pub struct Fault {
 pub enum Cause {
     /// A write has not completed for seconds.
     DiskStalled,
-    /// The broker's syncs take far longer than those of its peers.
+    /// The broker's syncs take far longer than those of its peers, or it has none and they are slow.
     DiskSlow,
     /// The broker's volume is below its free-space threshold.
     DiskFull,
@@ -141,10 +141,7 @@ impl fmt::Display for Fault {
         match self.cause {
             Cause::DiskStalled => write!(f, "the disk of broker {id} does not complete writes"),
             Cause::DiskSlow => {
-                write!(
-                    f,
-                    "the disk of broker {id} is far slower than the other brokers' disks"
-                )
+                write!(f, "the disk of broker {id} is far slower than it should be")
             }
             Cause::DiskFull => write!(f, "the disk of broker {id} is full"),
             Cause::CorruptData => {
