@@ -13,7 +13,7 @@ use crate::cluster::copies::split_batches;
 use crate::peer::link::LinkError;
 use crate::peer::patience::while_responsible;
 use crate::service::Service;
-use crate::service::context::Context;
+use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{
     ServiceError, ServiceResult, past_the_end, unanswered_read, unavailable,
 };
@@ -32,6 +32,7 @@ use pubsub_core::wire::client::partition_of_key;
 use pubsub_core::wire::moment::time_meant;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// How long a read keeps trying to find a replica that can serve it.
 pub(crate) const WAIT_MAX: Duration = Duration::from_millis(1_000);
@@ -175,6 +176,44 @@ impl<'a> Reading<'a> {
         }
     }
 
+    /// Returns the cached page (a run of records) that contains `offset`, if any. Returns `None` if
+    /// the page may be outdated: the leader epoch has changed, or the record at `offset` has been
+    /// deleted.
+    pub(crate) async fn current_page(
+        &self,
+        at: TopicPartition,
+        offset: Offset,
+    ) -> Option<Arc<Indexed>> {
+        let service = self.service;
+        let page = service.pages.find(at, offset)?;
+
+        let image = service.broker.image()?;
+        let entry = image.partition(at)?;
+        // Only the replicas learn what retention deletes.
+        let (leader_epoch, log_start) = if entry.isr.contains(&service.id) {
+            (
+                entry.leader_epoch,
+                service.broker.view(at)?.borrow().log_start,
+            )
+        } else {
+            let current = self.empty_page(at).await.ok()?;
+            (current.leader_epoch, current.log_start)
+        };
+
+        (leader_epoch == page.leader_epoch && log_start <= offset).then_some(page)
+    }
+
+    /// Returns a page with only the watermarks, which needs neither memory nor quota.
+    async fn empty_page(&self, at: TopicPartition) -> ServiceResult<Page> {
+        let past_end = Cursor::new(at, Offset::MAX);
+        let reading = Self {
+            cx: &SYSTEM,
+            ..*self
+        };
+        let (page, ..) = reading.leased_page(past_end, Instant::now()).await?;
+        Ok(page)
+    }
+
     /// Returns the replicas that may serve a cursor, best first. `previous` is the replica that
     /// served it before.
     fn candidates(
@@ -222,20 +261,6 @@ impl Service {
         topics
             .map(|topic| topic.config.batch_bytes_max())
             .fold(READ_BYTES, usize::max)
-    }
-
-    /// Returns the cached page (a run of records) that contains `offset`, if any. Returns `None` if
-    /// the page may be outdated: the leader epoch has changed, or the record at `offset` has been
-    /// deleted.
-    pub(crate) fn current_page(&self, at: TopicPartition, offset: Offset) -> Option<Arc<Indexed>> {
-        let page = self.pages.find(at, offset)?;
-
-        let leader_epoch = self.broker.image()?.partition(at)?.leader_epoch;
-        let is_same_leader = leader_epoch == page.leader_epoch;
-        let view = self.broker.view(at);
-        let is_trimmed = view.is_some_and(|view| view.borrow().log_start > offset);
-
-        (is_same_leader && !is_trimmed).then_some(page)
     }
 
     /// Waits until the last stable offset of a partition at `leader` exceeds its `from`. May return

@@ -85,9 +85,7 @@ impl OriginalsReader<'_> {
         };
 
         // Get the current log start, so that records are not copied after a purge.
-        let past_end = Cursor::new(self.place, Offset::MAX);
-        let reading = self.visible();
-        let (current, ..) = reading.leased_page(past_end, Instant::now()).await?;
+        let current = self.visible().empty_page(self.place).await?;
 
         let is_valid = current.leader_epoch == page.leader_epoch;
         let log_start = current.log_start;

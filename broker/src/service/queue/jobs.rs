@@ -168,7 +168,11 @@ async fn page(
         partition: first.partition,
     };
 
-    let cached = taking.service.current_page(place, first.offset);
+    let mut reading = Reading {
+        newest: false,
+        ..Reading::of(&taking.service, &taking.topic, &taking.cx)
+    };
+    let cached = reading.current_page(place, first.offset).await;
     if let Some(page) =
         cached.filter(|page| job.attempt <= 1 || page.read_at.elapsed() < REDELIVERED_PAGE_AGE_MAX)
     {
@@ -178,16 +182,11 @@ async fn page(
     let span = u32::try_from(last - first.offset)
         .unwrap_or(u32::MAX)
         .saturating_add(1);
-    let mut reading = Reading {
-        newest: false,
-        records_max: span.min(POLL_RECORDS_MAX),
-        bytes_max,
-        ..Reading::of(&taking.service, &taking.topic, &taking.cx)
+    (reading.records_max, reading.bytes_max) = if span < AHEAD_SPAN_MAX {
+        (AHEAD_RECORDS, AHEAD_BYTES)
+    } else {
+        (span.min(POLL_RECORDS_MAX), bytes_max)
     };
-    if span < AHEAD_SPAN_MAX {
-        reading.records_max = AHEAD_RECORDS;
-        reading.bytes_max = AHEAD_BYTES;
-    }
     let cursor = Cursor::new(place, first.offset);
     let page = Arc::new(Indexed::from(
         reading.page(cursor, Instant::now() + WAIT_MAX).await.ok()?,
