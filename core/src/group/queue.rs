@@ -169,6 +169,8 @@ pub(super) struct Queue {
     /// When the next probe is due, and the offset at which it starts. Compaction can delete the
     /// record of a job that is waiting for a retry. A probe reads the partition to find such jobs.
     probe: (Mono, Offset),
+    /// The last `floor` that was probed for a gap.
+    probed_floor: Option<Offset>,
     free: BTreeMap<Offset, Option<Keyed>>,
     keys: BTreeMap<u64, Key>,
     /// The hashes of the record keys whose next deliverable record may have changed since

@@ -300,6 +300,8 @@ pub enum Purpose {
     /// To check that the records of failed jobs are still in the partition's log.
     #[default]
     Probe,
+    /// To check that the first unfinished offset has a record, while no worker causes a scan.
+    Gap,
 }
 
 /// The result of scanning a partition's records for a work queue. This is the response to a `Peek`.

@@ -257,8 +257,8 @@ impl Work {
         // Scan the partitions for more jobs only after delivering the known jobs, because a scan is
         // needed only if workers are still waiting.
         let mut peeks = topic.peek(id, conditions.is_memory_full);
-        if is_compacted && !is_read_only {
-            peeks.extend(topic.probe(now, id));
+        if !is_read_only {
+            peeks.extend(topic.probe(now, id, is_compacted));
         }
         if peeks.is_empty() {
             return;
@@ -288,7 +288,8 @@ impl Work {
         let ordered = topic.settings.ordered && !self.rules.without(Weakening::KeysTogether);
         match (peek.purpose, found) {
             (Purpose::Probe, Some(found)) => queue.probed(peek.from, found),
-            (Purpose::Probe, None) => return,
+            (Purpose::Gap, Some(found)) => queue.gap_probed(peek.from, found),
+            (Purpose::Probe | Purpose::Gap, None) => return,
             (Purpose::Check(check), _) => return topic.checked(peek.place.partition, check, found),
             // Ignore the result if it belongs to an earlier scan of the topic.
             (Purpose::Scan(scan), _) if scan != topic.scan => return,

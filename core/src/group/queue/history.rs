@@ -119,13 +119,17 @@ impl Queue {
     /// Notes that the record of an unfinished job was deleted, so that the job does not stand in
     /// for its redriven copies.
     pub(super) fn note_loss(&mut self, offset: Offset) {
-        let range = (offset, offset + 1);
+        self.note_gap((offset, offset + 1));
+    }
+
+    /// Like [`Queue::note_loss`], for a range of offsets that have no records.
+    pub(super) fn note_gap(&mut self, range: (Offset, Offset)) {
         if let Some(history) = &mut self.history
             && history.pass_over(&[range])
         {
             history.unlogged.push(range);
         }
-        self.release_copies(offset..offset + 1);
+        self.release_copies(range.0..range.1);
     }
 
     /// Returns the offset of the job that failed, if the record at `offset` is its redriven copy

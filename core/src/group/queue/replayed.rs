@@ -141,6 +141,26 @@ mod tests {
     }
 
     #[test]
+    fn a_copy_runs_if_a_probe_finds_its_original_missing() {
+        let mut queue = after_failover(&scanned(None), None);
+        queue.cancel(&[2].into(), &mut Cancellation::default());
+        queue.reset_peek();
+        let found = Found {
+            next: 3,
+            records: vec![(1, None), (2, None)],
+            ..Found::default()
+        };
+
+        for (now, floor) in [(0, 0), (1_000, 1)] {
+            assert_eq!(queue.next_gap_probe(now), Some(floor));
+            queue.gap_probed(floor, &found);
+        }
+
+        assert_eq!((queue.next_gap_probe(2_000), queue.committed()), (None, 0));
+        assert_eq!(take(&mut after_failover(&queue, None)), [1]);
+    }
+
+    #[test]
     fn one_copy_runs_if_the_original_is_deleted_unfinished() {
         let losses: [fn(&mut Queue); 2] = [|queue| queue.lose_before(1), |queue| queue.lose(0, 0)];
         for (key, lose) in KEYS.into_iter().flat_map(|key| losses.map(|it| (key, it))) {

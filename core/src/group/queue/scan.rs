@@ -212,6 +212,35 @@ impl Queue {
             .for_each(|(offset, attempts)| self.lose(offset, attempts));
     }
 
+    /// Returns the first unfinished offset, if a probe should check that it has a record. A job can
+    /// be cancelled before any scan, and the aborted records before it would then remain as lag.
+    pub(in crate::group) fn next_gap_probe(&mut self, now: Mono) -> Option<Offset> {
+        let floor = self.floor;
+        let is_known =
+            floor < self.seen || self.open.contains_key(&floor) || self.probed_floor == Some(floor);
+        if is_known || self.done.is_empty() || now < self.probe.0 {
+            return None;
+        }
+        self.probe.0 = now + PROBE_MS;
+        Some(floor)
+    }
+
+    /// Finishes the offsets from `from` to the first record. Unlike a scan, this applies no filter,
+    /// which may still change before a worker arrives.
+    pub(in crate::group) fn gap_probed(&mut self, from: Offset, found: &Found) {
+        self.probed_floor = Some(from);
+
+        let end = found
+            .records
+            .first()
+            .map_or(found.next, |(offset, _)| *offset);
+        // Jobs below the log start count as expired, and a scan may have offered others meanwhile.
+        if from == self.floor && from >= found.log_start.max(self.seen) && from < end {
+            self.note_gap((from, end));
+            self.pass_over(from, end);
+        }
+    }
+
     /// Marks the offsets `from..end` as finished. The scan returned no records for these offsets,
     /// because they were compacted away or filtered out. Open jobs in the range are not marked, and
     /// finish normally.

@@ -390,23 +390,31 @@ impl Topic {
 
     /// Returns read requests (probes) that check whether compaction has removed a failed job's
     /// record. A failed job blocks later jobs with the same key. It stops doing so if a probe finds
-    /// that its record is gone. Probes run only while workers are waiting.
-    pub(super) fn probe(&mut self, now: Mono, id: &QueueId) -> Vec<Peek> {
+    /// that its record is gone. While no worker is waiting, probes look for gaps instead.
+    pub(super) fn probe(&mut self, now: Mono, id: &QueueId, is_compacted: bool) -> Vec<Peek> {
         let has_takers = self.has_takers();
-        let queues = self.queues.iter_mut().filter(|_| has_takers);
+        let queues = self
+            .queues
+            .iter_mut()
+            .filter(|_| is_compacted || !has_takers);
         let peeks = queues.filter_map(|(partition, queue)| {
+            let (purpose, from) = if has_takers {
+                (Purpose::Probe, queue.next_probe(now)?)
+            } else {
+                (Purpose::Gap, queue.next_gap_probe(now)?)
+            };
             Some(Peek {
                 place: TopicPartition {
                     topic: id.topic,
                     partition: *partition,
                 },
-                from: queue.next_probe(now)?,
+                from,
                 wait_ms: 0,
                 group: id.group.clone(),
                 filter: vec![],
                 dead_letters: DeadLetterMode::All,
                 dead_letters_of: vec![],
-                purpose: Purpose::Probe,
+                purpose,
             })
         });
         peeks.collect()
