@@ -116,7 +116,7 @@ async fn pass(
         Err(kube::Error::Api(status)) if [403, 404].contains(&status.code) => None,
         Err(error) => return Err(error).context("read the brokers' ConfigMap"),
     };
-    let Some(manifest) = manifest else {
+    let Some(mut manifest) = manifest else {
         context.metrics.forget_scaling();
         context.cluster_id.send_replace(None);
         return Ok(IDLE);
@@ -124,7 +124,18 @@ async fn pass(
     let report = Report::open(context, name)
         .await
         .context("read the status ConfigMap")?;
+    let gate = conditions::read_gate(context, name)
+        .await
+        .context("read the rollout Deployment")?;
+    let is_image_known = match (&mut manifest, gate) {
+        (Ok(manifest), Some(gate)) => manifest.take_image(&gate),
+        _ => true,
+    };
     let outcome = match &manifest {
+        Ok(_) if !is_image_known => {
+            let message = format!("Deployment {name}-rollout does not have this revision yet");
+            Outcome::stopped(Phase::Progressing, "Updating", message)
+        }
         Ok(manifest) => {
             context
                 .metrics

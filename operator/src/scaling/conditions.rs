@@ -10,6 +10,29 @@ use k8s_openapi::api::apps::v1::Deployment;
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::{Value, json};
 
+fn deployments(context: &Context) -> Api<Deployment> {
+    Api::namespaced(context.kube.clone(), &context.config.place.namespace)
+}
+
+fn gate_name(statefulset: &str) -> String {
+    format!("{statefulset}-rollout")
+}
+
+/// Returns the Deployment, if there is one.
+pub(super) async fn read_gate(
+    context: &Context,
+    statefulset: &str,
+) -> Result<Option<Value>, kube::Error> {
+    match deployments(context)
+        .get_status(&gate_name(statefulset))
+        .await
+    {
+        // The Deployment is applied after the ConfigMap, and older charts have none.
+        Err(kube::Error::Api(status)) if [403, 404].contains(&status.code) => Ok(None),
+        found => Ok(Some(json!(found?))),
+    }
+}
+
 /// Writes the conditions that differ from what `finding` says about `revision`.
 pub(super) async fn write(
     context: &Context,
@@ -17,20 +40,16 @@ pub(super) async fn write(
     revision: &str,
     finding: &Finding,
 ) -> Result<(), kube::Error> {
-    let api: Api<Deployment> =
-        Api::namespaced(context.kube.clone(), &context.config.place.namespace);
-    let name = format!("{statefulset}-rollout");
-    let deployment = match api.get_status(&name).await {
-        // The Deployment is applied after the ConfigMap, and older charts have none.
-        Err(kube::Error::Api(status)) if [403, 404].contains(&status.code) => return Ok(()),
-        found => json!(found?),
+    let Some(deployment) = read_gate(context, statefulset).await? else {
+        return Ok(());
     };
 
     let conditions = changed(&deployment, revision, finding, Timestamp::now());
     if !conditions.is_empty() {
         // A strategic patch merges by type, and so keeps the Deployment's own conditions.
         let patch = Patch::Strategic(json!({"status": {"conditions": conditions}}));
-        api.patch_status(&name, &PatchParams::default(), &patch)
+        deployments(context)
+            .patch_status(&gate_name(statefulset), &PatchParams::default(), &patch)
             .await?;
     }
     Ok(())

@@ -66,6 +66,34 @@ impl Manifest {
         }))
     }
 
+    /// Takes the image from the Deployment that stands in for the StatefulSet, because tools such as
+    /// Kustomize cannot replace it inside a ConfigMap. Returns false if the images differ and the
+    /// Deployment is of another revision, so that it is unknown which one is meant.
+    pub(super) fn take_image(&mut self, deployment: &Value) -> bool {
+        let gate = container(deployment, "gate");
+        let own = container(&self.object, "broker")["image"].clone();
+        if gate["image"] == own || gate.is_null() || own.is_null() || self.revision.is_empty() {
+            return true;
+        }
+        let revision = json!(format!("--revision={}", self.revision));
+        if !gate["command"]
+            .as_array()
+            .is_some_and(|it| it.contains(&revision))
+        {
+            return false;
+        }
+
+        for list in ["initContainers", "containers"] {
+            let list = self.object["spec"]["template"]["spec"].get_mut(list);
+            for container in list.and_then(Value::as_array_mut).into_iter().flatten() {
+                if container["image"] == own {
+                    container["image"] = gate["image"].clone();
+                }
+            }
+        }
+        true
+    }
+
     /// Returns the size of each volume; `None` without persistence.
     pub(super) fn size(&self) -> Option<&str> {
         claim_template(&self.object)["spec"]["resources"]["requests"]["storage"].as_str()
@@ -140,6 +168,14 @@ impl Manifest {
 /// Returns whether the rollout of a StatefulSet is held.
 pub(super) fn is_held(statefulset: &Value) -> bool {
     statefulset["spec"]["updateStrategy"]["type"] == HELD
+}
+
+/// Returns a container of a workload's pods, or null.
+fn container<'a>(workload: &'a Value, name: &str) -> &'a Value {
+    let containers = workload["spec"]["template"]["spec"]["containers"].as_array();
+    containers
+        .and_then(|all| all.iter().find(|it| it["name"] == name))
+        .unwrap_or(&Value::Null)
 }
 
 fn claim_template(statefulset: &Value) -> &Value {

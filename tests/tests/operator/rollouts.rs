@@ -239,3 +239,27 @@ async fn a_rollback_keeps_a_cluster_secret_that_was_rotated_as_documented() {
         assert!(!notes.contains(warning), "{tool:?}: {notes}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a control plane: make operator"]
+async fn brokers_get_the_image_that_a_tool_has_put_into_the_workloads() {
+    let cluster = CLUSTER.get().await;
+    let release = Installed::new("image", Tool::Kubectl, MANAGED).await;
+    let replace = format!("set image {GATE} gate=mirror.example/pubsub:1");
+    release.kubectl(&replace).await.unwrap();
+    let _operator = release.operator(&cluster, &[]).await;
+    let image = "/spec/template/spec/containers/0/image";
+    release
+        .until(SET, image, json!("mirror.example/pubsub:1"))
+        .await;
+
+    // An upgrade reaches the ConfigMap first.
+    let next = r#"patch configmap pubsub-broker -p {"data":{"revision":"next"}}"#;
+    release.kubectl(next).await.unwrap();
+    release
+        .reports("brokers", "does not have this revision yet")
+        .await;
+    release
+        .until(SET, image, json!("mirror.example/pubsub:1"))
+        .await;
+}
