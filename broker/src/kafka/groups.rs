@@ -50,7 +50,6 @@ fn code_of(error: &GroupError) -> Code {
         GroupError::Busy | GroupError::Full => Code::GroupMaxSizeReached,
         GroupError::Fenced => Code::IllegalGeneration,
         GroupError::TakenOver => Code::FencedInstanceId,
-        GroupError::Overtaken => Code::None,
         // Apache Kafka also returns `GroupIdNotFound` for a group of a different type.
         GroupError::NotFound | GroupError::ConsumerGroup => Code::GroupIdNotFound,
         GroupError::NotEmpty => Code::NonEmptyGroup,
@@ -67,7 +66,10 @@ fn code_of(error: &GroupError) -> Code {
         | GroupError::InconsistentProtocol => Code::InconsistentGroupProtocol,
         GroupError::Transaction { .. } => Code::InvalidTxnState,
         GroupError::QuotaExceeded { .. } | GroupError::ReadOnly => Code::PolicyViolation,
-        GroupError::Unavailable | GroupError::Unknown => Code::CoordinatorNotAvailable,
+        // An overtaken commit was not stored. Only its client knows whether it meant to rewind.
+        GroupError::Unavailable | GroupError::Unknown | GroupError::Overtaken => {
+            Code::CoordinatorNotAvailable
+        }
     }
 }
 
