@@ -12,7 +12,7 @@ const STEP_LASTS_MS: i64 = 300_000;
 /// For this many milliseconds after the machine has booted, any sudden change of the wall clock is
 /// accepted immediately. A machine usually sets its clock during that period.
 const BOOTING_MS: i64 = 600_000;
-/// Deletion by age is suspended while the wall clock's accepted changes since startup add up to
+/// Deletion by timestamp is suspended while the wall clock's accepted changes since startup add up to
 /// more than this many milliseconds, in either direction.
 const JUMP_MS_MAX: u64 = 3_600_000;
 
@@ -72,7 +72,7 @@ pub(crate) fn trusted_ms() -> i64 {
 }
 
 /// Returns the time to use for deleting records by age, which is the same as [`trusted_ms`].
-/// Returns `None`, so that nothing is deleted, while the wall clock is suspect:
+/// Returns `None`, so that no timestamp causes a deletion, while the wall clock is suspect:
 /// - a sudden change has not been accepted yet, or
 /// - the accepted changes since startup add up to more than an hour.
 pub(crate) fn deletion_ms() -> Option<i64> {
@@ -132,11 +132,11 @@ impl Clock {
         }
         match (had_jumped, self.has_jumped()) {
             (false, true) => tracing::warn!(
-                "the wall clock is more than an hour off: retention by age is suspended until the clock is corrected or this \
+                "the wall clock is more than an hour off: retention ignores timestamps until the clock is corrected or this \
                  broker is restarted"
             ),
             (true, false) => {
-                tracing::info!("the wall clock was corrected: retention by age has resumed")
+                tracing::info!("the wall clock was corrected: retention uses timestamps again")
             }
             _ => {}
         }

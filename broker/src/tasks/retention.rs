@@ -14,6 +14,7 @@ use pubsub_core::partition::{ReplicaView, Role};
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Interval between checks of logs that have grown or have records that may expire. A log may
@@ -34,6 +35,14 @@ struct Bounded {
     /// second would be most of the cost of checking an idle log.
     view: Option<watch::Receiver<ReplicaView>>,
     last_check: Option<LastCheck>,
+    sighting: Option<Sighting>,
+}
+
+/// Evidence of age that needs no wall clock: the records below `end` already existed at `at`.
+struct Sighting {
+    leader_epoch: LeaderEpoch,
+    end: Offset,
+    at: Instant,
 }
 
 /// The result of the last check of a log.
@@ -84,6 +93,9 @@ async fn enforce_limits(broker: Broker, cancel: CancellationToken) {
                 });
                 tokio::task::coop::consume_budget().await;
             }
+            if let Some(old) = log.outlived(Instant::now()) {
+                broker.trim(*partition, old.leader_epoch, old.end).await;
+            }
         }
     }
 }
@@ -131,6 +143,7 @@ fn bounded(
                     limits,
                     view: None,
                     last_check: None,
+                    sighting: None,
                 }),
             );
         }
@@ -174,6 +187,27 @@ impl Bounded {
         };
         (is_due && view.role == Role::Leader && view.log_start < end)
             .then_some((view.leader_epoch, end))
+    }
+
+    /// Returns the records that this leader has held for longer than the age limit. Without this, a
+    /// wrong clock, or a timestamp that one has left behind, would let the log fill the disk.
+    fn outlived(&mut self, now: Instant) -> Option<Sighting> {
+        let age = Duration::from_millis(self.limits.age_ms?.unsigned_abs());
+        let view = self.view.as_ref()?.borrow();
+
+        // In another epoch, the same offsets may hold newer records.
+        self.sighting
+            .take_if(|seen| seen.leader_epoch != view.leader_epoch || seen.end <= view.log_start);
+        if view.role != Role::Leader {
+            return None;
+        }
+
+        self.sighting.get_or_insert(Sighting {
+            leader_epoch: view.leader_epoch,
+            end: view.high_watermark,
+            at: now,
+        });
+        self.sighting.take_if(|seen| now - seen.at > age)
     }
 }
 
