@@ -7,6 +7,7 @@ use pubsub_tests::apiserver::{ApiServer, Operator, Space, TOPIC_DEADLINE};
 use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::process::binary;
 use pubsub_tests::cluster::{Cluster, SECRET, Settings};
+use pubsub_tests::http::Http;
 use rand::prelude::*;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -199,7 +200,7 @@ impl<'a> Release<'a> {
     }
 
     /// Returns what users see of the resources, topics and groups. Ids differ after a restore.
-    async fn state(&self) -> BTreeMap<String, Value> {
+    async fn state(&self) -> anyhow::Result<BTreeMap<String, Value>> {
         let mut state = BTreeMap::new();
         for topic in items(&self.get("/admin/topics").await["topics"]) {
             let name = text(&topic["name"]);
@@ -218,9 +219,11 @@ impl<'a> Release<'a> {
 
         for name in self.manifests.subscriptions.keys() {
             let status = until(self.team, &format!("pss/{name}"), "Ready").await;
-            let group = self
-                .get(&format!("/groups/{}", text(&status["group"])))
-                .await;
+            // Just after a restore, the status may name a group that went with its empty topic.
+            let url = format!("{}/groups/{}", self.cluster.url(1), text(&status["group"]));
+            let group = Http::new().get(&url).await?;
+            ensure!(group.status == 200, "{url}: {}", group.text());
+            let group = group.json();
             let progress =
                 items(&group["partitions"]).map(|it| pick(it, &["topic", "partition", "lag"]));
             let queues = items(&group["work"])
@@ -231,7 +234,7 @@ impl<'a> Release<'a> {
             );
             state.insert(format!("group of {name}"), progress.chain(queues).collect());
         }
-        state
+        Ok(state)
     }
 
     /// Backs up, and restores into a new release as the manual says.
@@ -239,7 +242,7 @@ impl<'a> Release<'a> {
         let directory = TempDir::new().unwrap();
         let backup = directory.path().to_str().unwrap();
         self.pubsub(&["backup", backup]).await;
-        let expected = self.state().await;
+        let expected = self.state().await.unwrap();
 
         let restored = Self::install(self.team, self.lose().await).await;
         restored.pubsub(&["restore", backup]).await;
@@ -255,7 +258,7 @@ impl<'a> Release<'a> {
         )
         .await;
         eventually("the release is as before", TOPIC_DEADLINE, async || {
-            let found = restored.state().await;
+            let found = restored.state().await?;
             for key in expected.keys().chain(found.keys()) {
                 let (before, after) = (json!(expected.get(key)), json!(found.get(key)));
                 ensure!(before == after, "{key} was {before}, and is {after}");
@@ -353,7 +356,7 @@ async fn a_topic_with_records_does_not_make_way_for_a_restored_one() {
 
     team.until("jobs", "Ready", "False", "RejectedByBroker")
         .await;
-    assert_eq!(items(&release.state().await["jobs/0"]).count(), 3);
+    assert_eq!(items(&release.state().await.unwrap()["jobs/0"]).count(), 3);
     release.pubsub(&["topic", "delete", "jobs", "--yes"]).await;
     assert_eq!(team.ready("jobs").await.topic_name(), "old.jobs");
 }
