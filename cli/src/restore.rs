@@ -436,15 +436,13 @@ impl<'a> Restore<'a> {
                 },
             };
             let created = match republished {
-                Ok(republished) => {
-                    topics::create(&self.client, topic, self.args.rf)
-                        .await
-                        .map(|owned| Target {
-                            topic,
-                            republished,
-                            owned,
-                        })
-                }
+                Ok(republished) => topics::create(&self.client, topic, self.args.rf, !republished)
+                    .await
+                    .map(|owned| Target {
+                        topic,
+                        republished,
+                        owned,
+                    }),
                 Err(failure) => Err(failure),
             };
             match created {

@@ -20,12 +20,13 @@ pub(super) async fn create(
     client: &Client,
     topic: &SavedTopic,
     rf: Option<u32>,
+    can_import: bool,
 ) -> Result<bool, Failure> {
     let admin = client.admin();
     match admin.topic(&topic.name).await {
         Ok(found) => {
-            complete(client, topic, &found).await?;
-            if rf.is_none() {
+            complete(client, topic, &found, can_import).await?;
+            if can_import && rf.is_none() {
                 replicate_as_saved(client, topic, &found.config).await?;
             }
             return Ok(found.config.owner.is_some());
@@ -60,6 +61,7 @@ async fn complete(
     client: &Client,
     saved: &SavedTopic,
     found: &TopicDescription,
+    can_import: bool,
 ) -> Result<(), Failure> {
     let has = u32::try_from(found.partitions.len()).unwrap_or(u32::MAX);
     let wants = saved.partitions;
@@ -80,8 +82,9 @@ async fn complete(
         return Ok(());
     }
 
-    // A topic with records is either in use, or an earlier run has completed it.
-    if is_unused(client, &saved.name, has).await? {
+    // A topic with records is either in use, or an earlier run has completed it. A caller that
+    // may not import may not change settings either.
+    if can_import && is_unused(client, &saved.name, has).await? {
         let admin = client.admin();
         admin
             .patch_topic(&saved.name, &change, &Guard::default())
