@@ -8,10 +8,8 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// The field manager under which the manifest is applied. The operator uses Helm's name, because
-/// Helm 4 refuses to change fields that another manager owns. With any other name, Helm could not
-/// resume managing the StatefulSet.
-pub(super) const INSTALLER: &str = "helm";
+/// Helm's field manager.
+const HELM: &str = "helm";
 /// The annotation that `kubectl rollout restart` adds to the pod template. Removing it would
 /// restart all brokers.
 pub(super) const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
@@ -27,6 +25,9 @@ pub(super) struct Manifest {
     pub(super) revision: String,
     /// How long a broker must be down before its stranded volume is replaced; `None` for never.
     pub(super) stranded_after: Option<Duration>,
+    /// The field manager under which the manifest is applied: that of the tool that installs the
+    /// chart. Under any other name, its server-side apply could not take the StatefulSet back.
+    pub(super) installer: String,
     object: Value,
 }
 
@@ -62,6 +63,7 @@ impl Manifest {
             wanted: Wanted { brokers, founders },
             revision: text("revision").to_owned(),
             stranded_after: stranded_after.map(Duration::from_secs),
+            installer: installer(map).to_owned(),
             object,
         }))
     }
@@ -165,6 +167,17 @@ impl Manifest {
     }
 }
 
+/// Returns the field manager that wrote the manifest into `map`, such as Flux's `helm-controller`.
+/// The client-side commands of kubectl do not count, because they ignore field managers.
+fn installer(map: &ConfigMap) -> &str {
+    let entries = map.metadata.managed_fields.iter().flatten();
+    entries
+        .filter(|entry| json!(entry.fields_v1)["f:data"]["f:statefulset.json"].is_object())
+        .filter_map(|entry| entry.manager.as_deref())
+        .rfind(|manager| !manager.starts_with("kubectl-"))
+        .unwrap_or(HELM)
+}
+
 /// Returns whether the rollout of a StatefulSet is held.
 pub(super) fn is_held(statefulset: &Value) -> bool {
     statefulset["spec"]["updateStrategy"]["type"] == HELD
@@ -191,13 +204,14 @@ pub(super) fn count(value: &Value) -> Option<u32> {
 /// Returns new `managedFields` for the StatefulSet, or `None` if they need no change.
 ///
 /// The result transfers the fields of the original installation tool to the field manager
-/// [`INSTALLER`], as if set by server-side apply. Server-side apply removes only fields that its
+/// `installer`, as if set by server-side apply. Server-side apply removes only fields that its
 /// manager owns. Without the transfer, a setting that is removed from the chart's values would stay
 /// in the StatefulSet.
-pub(super) fn take_over(live: &Value) -> Option<Vec<Value>> {
+pub(super) fn take_over(live: &Value, installer: &str) -> Option<Vec<Value>> {
     let is_installer = |entry: &Value| {
-        let by_name =
-            entry["manager"] == INSTALLER || entry["manager"] == "kubectl-client-side-apply";
+        let by_name = [installer, HELM, "kubectl-client-side-apply"]
+            .iter()
+            .any(|name| entry["manager"] == *name);
         entry["subresource"].is_null()
             && (by_name || entry["fieldsV1"]["f:spec"].get("f:selector").is_some())
     };
@@ -208,7 +222,7 @@ pub(super) fn take_over(live: &Value) -> Option<Vec<Value>> {
     let (installers, mut others): (Vec<_>, Vec<_>) = entries.partition(is_installer);
     if installers
         .iter()
-        .all(|entry| entry["manager"] == INSTALLER && entry["operation"] == "Apply")
+        .all(|entry| entry["manager"] == installer && entry["operation"] == "Apply")
     {
         return None;
     }
@@ -217,7 +231,7 @@ pub(super) fn take_over(live: &Value) -> Option<Vec<Value>> {
         .iter()
         .for_each(|entry| unite(&mut fields, &entry["fieldsV1"]));
     others.push(json!({
-        "manager": INSTALLER, "operation": "Apply", "apiVersion": "apps/v1", "fieldsType": "FieldsV1", "fieldsV1": fields,
+        "manager": installer, "operation": "Apply", "apiVersion": "apps/v1", "fieldsType": "FieldsV1", "fieldsV1": fields,
     }));
     Some(others)
 }

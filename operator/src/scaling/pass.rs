@@ -4,7 +4,7 @@
 
 use super::cluster::Cluster;
 use super::identity::{self, Identity};
-use super::manifest::{self, INSTALLER, Manifest, RESTARTED_AT, count, is_held};
+use super::manifest::{self, Manifest, RESTARTED_AT, count, is_held};
 use super::plan::{OTHER_CLUSTER, Seen, Step, plan, starting_count};
 use super::report::{Finding, Phase, Report};
 use super::supervise::{Assessment, Supervisor};
@@ -177,7 +177,9 @@ impl Pass<'_> {
             Assessment::passive(false, finding)
         } else {
             // Only the API server knows the defaults that it fills into the template.
-            let params = PatchParams::apply(INSTALLER).force().dry_run();
+            let params = PatchParams::apply(&self.manifest.installer)
+                .force()
+                .dry_run();
             let trial = self.patch(live, replicas, is_held(live), params).await?;
             let is_changing = trial["spec"]["template"] != live["spec"]["template"];
             supervisor.assess(live, is_changing, silent_since).await
@@ -389,7 +391,7 @@ impl Pass<'_> {
             .patch(self.name, &PatchParams::apply(KEEPER).force(), &tether)
             .await;
         *live = json!(tethered.context("set the StatefulSet's owner")?);
-        if let Some(fields) = manifest::take_over(live) {
+        if let Some(fields) = manifest::take_over(live, &self.manifest.installer) {
             let version = &live["metadata"]["resourceVersion"];
             let patch = Patch::Merge(
                 json!({"metadata": {"resourceVersion": version, "managedFields": fields}}),
@@ -401,7 +403,7 @@ impl Pass<'_> {
     }
 
     async fn apply(&self, live: &mut Value, replicas: u32, hold: bool) -> anyhow::Result<()> {
-        let params = PatchParams::apply(INSTALLER).force();
+        let params = PatchParams::apply(&self.manifest.installer).force();
         *live = self.patch(live, replicas, hold, params).await?;
         Ok(())
     }
@@ -442,7 +444,7 @@ impl Pass<'_> {
             object["metadata"]["annotations"][name] = json!(value);
         }
         let params = PostParams {
-            field_manager: Some(INSTALLER.to_owned()),
+            field_manager: Some(self.manifest.installer.clone()),
             dry_run: false,
         };
         let object = serde_json::from_value(object)?;

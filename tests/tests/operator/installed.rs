@@ -19,6 +19,8 @@ const INSTALL_DEADLINE: Duration = Duration::from_secs(900);
 pub(crate) enum Tool {
     Helm3,
     Helm4,
+    /// Helm 4 under the field manager of Flux.
+    Flux,
     /// `helm template | kubectl apply`.
     Kubectl,
     /// `helm template | kubectl apply`, with pruning of Topics.
@@ -38,18 +40,25 @@ impl Installed {
     }
 
     pub(crate) async fn in_space(space: Space, tool: Tool, settings: &str) -> Self {
-        let script = checkout(if tool == Tool::Helm4 {
+        let script = checkout(if matches!(tool, Tool::Helm4 | Tool::Flux) {
             "scripts/helm4.sh"
         } else {
             "scripts/helm.sh"
         });
-        let helm = Call::of(&script, [])
+        let mut helm = Call::of(&script, [])
             .within(INSTALL_DEADLINE)
             .run()
             .await
             .unwrap()
             .trim()
             .to_owned();
+        if tool == Tool::Flux {
+            // Helm's field manager is the name that the program is called by.
+            let link = space.server.dir().join(&space.name).join("helm-controller");
+            std::fs::create_dir_all(link.parent().unwrap()).unwrap();
+            std::os::unix::fs::symlink(&helm, &link).unwrap();
+            helm = link.display().to_string();
+        }
         let release = Self { space, tool, helm };
         release.upgrade(settings).await.unwrap();
         release
@@ -69,7 +78,7 @@ impl Installed {
             "--set",
             settings,
         ];
-        if matches!(self.tool, Tool::Helm3 | Tool::Helm4) {
+        if matches!(self.tool, Tool::Helm3 | Tool::Helm4 | Tool::Flux) {
             return self
                 .helm(&[&["upgrade", "--install"], &rest[..]].concat())
                 .await;

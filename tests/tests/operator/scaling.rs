@@ -73,7 +73,7 @@ async fn hand_over_and_back(tool: Tool) {
     for _ in 0..2 {
         let back = match tool {
             Tool::Kubectl | Tool::KubectlPrune => release.upgrade(four).await,
-            Tool::Helm3 | Tool::Helm4 => {
+            Tool::Helm3 | Tool::Helm4 | Tool::Flux => {
                 release
                     .helm(&["rollback", "pubsub", "1", "--no-hooks"])
                     .await
@@ -118,6 +118,12 @@ async fn helm_3_hands_the_brokers_over_and_back_without_removing_one() {
 #[ignore = "needs a control plane: make operator"]
 async fn helm_4_hands_the_brokers_over_and_back_without_removing_one() {
     hand_over_and_back(Tool::Helm4).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a control plane: make operator"]
+async fn flux_hands_the_brokers_over_and_back_without_removing_one() {
+    hand_over_and_back(Tool::Flux).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
