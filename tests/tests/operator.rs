@@ -27,6 +27,8 @@ mod many;
 mod namespaces;
 #[path = "operator/restore.rs"]
 mod restore;
+#[path = "operator/revisions.rs"]
+mod revisions;
 #[path = "operator/rollouts.rs"]
 mod rollouts;
 #[path = "operator/samples.rs"]

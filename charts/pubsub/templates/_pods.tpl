@@ -83,7 +83,9 @@ envFrom:
 A rollback resets the generated value. A rotation therefore writes a key that Helm does not own, which takes precedence. */}}
 {{- define "pubsub.secretEnv" -}}
 {{- if .Values.auth.existingSecret -}}
+{{- /* The empty value replaces the one below when another tool takes over from Helm. */ -}}
 - name: PUBSUB_CLUSTER_SECRET
+  value: ""
   valueFrom: {secretKeyRef: {name: {{ include "pubsub.clusterSecret" . }}, key: cluster-secret}}
 {{- else -}}
 - name: cluster-secret

@@ -3,7 +3,7 @@
 {{- $name := include "pubsub.clusterSecret" . -}}
 {{- $known := lookup "v1" "Secret" .Release.Namespace $name -}}
 {{- if not (include "pubsub.clusterAnswers" .) -}}
-{{- fail (printf "auth.existingSecret is empty, and Helm cannot look up the existing secret (helm template, Argo CD, a dry run without --dry-run=server): each rendering would generate a new one, and brokers with different secrets reject each other. If the secret does not exist yet, create it with kubectl -n %s create secret generic %s --from-literal=cluster-secret=\"$(openssl rand -hex 24)\" and set auth.existingSecret=%s. If Helm generated it, first set that value with helm upgrade" .Release.Namespace $name $name) -}}
+{{- fail (printf "auth.existingSecret is empty, and Helm cannot look up the existing secret (helm template, Argo CD, a dry run without --dry-run=server): each rendering would generate a new one, and brokers with different secrets reject each other. If the secret does not exist yet, create it with kubectl -n %s create secret generic %s --from-literal=cluster-secret=\"$(openssl rand -hex 24)\" and set auth.existingSecret=%s. If Helm generated it and it was rotated, run helm upgrade first" .Release.Namespace $name $name) -}}
 {{- end -}}
 {{- $keys := default (dict) $known.data -}}
 {{- $kept := coalesce (get $keys "cluster-secret-rotated") (get $keys "cluster-secret") -}}

@@ -25,6 +25,8 @@ pub(crate) enum Tool {
     Kubectl,
     /// `helm template | kubectl apply`, with pruning of Topics.
     KubectlPrune,
+    /// `helm template | kubectl apply`, on the server and forced, as GitOps tools do.
+    KubectlServerSide,
 }
 
 /// A release named `pubsub` in its own namespace.
@@ -87,6 +89,9 @@ impl Installed {
             .helm(&[&["template", "--kube-version=1.34.0"], &rest[..]].concat())
             .await?;
         let mut apply = vec!["apply", "-f", "-"];
+        if self.tool == Tool::KubectlServerSide {
+            apply.extend(["--server-side", "--force-conflicts"]);
+        }
         if self.tool == Tool::KubectlPrune {
             apply.extend([
                 "--prune",

@@ -72,7 +72,9 @@ async fn hand_over_and_back(tool: Tool) {
     // second attempt reaches the check that forbids scaling down.
     for _ in 0..2 {
         let back = match tool {
-            Tool::Kubectl | Tool::KubectlPrune => release.upgrade(four).await,
+            Tool::Kubectl | Tool::KubectlPrune | Tool::KubectlServerSide => {
+                release.upgrade(four).await
+            }
             Tool::Helm3 | Tool::Helm4 | Tool::Flux => {
                 release
                     .helm(&["rollback", "pubsub", "1", "--no-hooks"])
