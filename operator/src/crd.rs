@@ -86,15 +86,12 @@ pub const STATUS_PARTITIONS_MAX: usize = 64;
         .message("a name of more than 200 characters needs a separate topicName"),
 )]
 #[serde(rename_all = "camelCase")]
+// No rule refuses the way back from an allowed change, because a rollback would stop half applied.
 #[x_kube(
     validation = Rule::new(
         "!has(self.minInSyncReplicas) || !has(self.replicationFactor) || \
          self.minInSyncReplicas <= self.replicationFactor"
     ).message("minInSyncReplicas must not be more than replicationFactor"),
-    validation = Rule::new("self.partitions >= oldSelf.partitions")
-        .message("partitions can only grow: existing records are not redistributed"),
-    validation = Rule::new("oldSelf.encryption != 'Required' || self.encryption == 'Required'")
-        .message("encryption that was Required stays Required: create another Topic"),
     validation = Rule::new("!has(self.topicName) || !(self.topicName in ['.', '..'])")
         .message("topicName must not be '.' or '..'"),
 )]
@@ -103,7 +100,7 @@ pub struct TopicSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "topic_name_schema")]
     pub topic_name: Option<String>,
-    /// Number of partitions. It can be increased, but not decreased.
+    /// Number of partitions. It can be increased. A lower number removes none, and the Topic is not Ready until it declares them all.
     #[serde(default = "one")]
     #[schemars(range(min = 1, max = 256))]
     pub partitions: u32,
@@ -139,7 +136,7 @@ pub struct TopicSpec {
     /// Kafka topic settings that have no field here, such as min.compaction.lag.ms. Values are strings. A setting that is not listed keeps its current value.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub kafka_settings: BTreeMap<String, String>,
-    /// Whether records must be encrypted at rest. Inherit accepts the brokers' configuration. Required cannot be changed later.
+    /// Whether records must be encrypted at rest. Inherit accepts the brokers' configuration.
     #[serde(default)]
     pub encryption: Encryption,
     /// Whether an out-of-sync replica may become leader when no in-sync replica is available. This restores availability, but loses acknowledged records.
@@ -583,15 +580,11 @@ mod tests {
                 .collect()
         };
         assert_eq!(rules(&schema).len(), 2);
-        assert_eq!(rules(&schema["properties"]["spec"]).len(), 4);
+        assert_eq!(rules(&schema["properties"]["spec"]).len(), 2);
         assert!(
             schema["required"].is_null(),
             "all of a spec may be left out"
         );
-        let filled_in = &schema["properties"]["spec"]["default"];
-        for field in ["partitions", "encryption"] {
-            assert!(!filled_in[field].is_null(), "a rule compares {field}");
-        }
         for (name, field) in schema["properties"]["spec"]["properties"]
             .as_object()
             .unwrap()

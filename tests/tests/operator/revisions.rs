@@ -1,6 +1,8 @@
 //! Rollbacks past changes that brokers cannot undo, and moves from Helm to rendered manifests.
 
 use super::installed::{Installed, Tool};
+use super::{CLUSTER, described};
+use pubsub_tests::cluster::topic::unique;
 use serde_json::{Value, json};
 
 /// Returns a variable of the brokers' container, or null.
@@ -25,5 +27,36 @@ async fn a_release_with_a_generated_secret_moves_to_rendered_manifests() {
         let secret = variable(&moved, "PUBSUB_CLUSTER_SECRET").await;
         let key = json!({"name": "pubsub-cluster", "key": "cluster-secret"});
         assert_eq!(secret["valueFrom"]["secretKeyRef"], key, "{to:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a control plane: make operator"]
+async fn a_rollback_past_added_partitions_is_applied_whole_and_removes_none() {
+    let cluster = CLUSTER.get().await;
+    for tool in [Tool::Helm3, Tool::Helm4] {
+        let name = unique("grown");
+        let topic = format!("topics[0].name={name}");
+        let release = Installed::new("partitions", tool, &topic).await;
+        let _operator = release.operator(&cluster, &[]).await;
+        let grown = format!("{topic},topics[0].spec.partitions=2");
+        release.upgrade(&grown).await.unwrap();
+        let object = format!("pst/{name}");
+        release
+            .until(&object, "/status/partitions/1/id", json!(1))
+            .await;
+
+        release.helm(&["rollback", "pubsub", "1"]).await.unwrap();
+
+        let space = &release.space;
+        space
+            .until(&name, "Ready", "False", "RejectedByBroker")
+            .await;
+        assert_eq!(
+            described(&cluster, &name).await.unwrap()["partition_count"],
+            2
+        );
+        release.upgrade(&grown).await.unwrap();
+        space.ready(&name).await;
     }
 }
