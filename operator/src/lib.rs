@@ -30,6 +30,7 @@ mod release;
 mod run;
 mod scaling;
 pub mod status;
+mod storage_keys;
 mod subscriptions;
 pub mod tenancy;
 mod tenants;

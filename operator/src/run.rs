@@ -154,6 +154,8 @@ async fn act(
     let claims = tokio::spawn(lost.clone().run_until_cancelled_owned(claims));
     let certificates = crate::certificates::follow(Arc::clone(context));
     let certificates = tokio::spawn(lost.clone().run_until_cancelled_owned(certificates));
+    let keys = crate::storage_keys::follow(Arc::clone(context));
+    let keys = tokio::spawn(lost.clone().run_until_cancelled_owned(keys));
     let (heard, feed) = mpsc::channel(FEED_MAX);
     let listener = feed::listen(client.clone(), Arc::clone(&context.metrics), heard);
     let listener = tokio::spawn(lost.clone().run_until_cancelled_owned(listener));
@@ -193,7 +195,7 @@ async fn act(
     // The tasks have been cancelled. Their results, including panics, no longer matter.
     let _ = (listener.await, grants.await, subscriptions.await);
     let _ = (accounts.await, scaling.await, claims.await, tenants.await);
-    let _ = certificates.await;
+    let _ = (certificates.await, keys.await);
     context.metrics.forget_scaling();
     context.metrics.account_keys_failing.set(0);
     context.metrics.feeds_heard.set(0);

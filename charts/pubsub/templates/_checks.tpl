@@ -160,7 +160,17 @@ it, and a number counts only for that revision. */ -}}
 {{- end -}}
 {{- end -}}
 
+{{/* The brokers would start with the copied keys, so a forgotten value would turn encryption off unnoticed. */}}
+{{- define "pubsub.checkEncryption" -}}
+{{- $name := include "pubsub.broker" . -}}
+{{- $used := dig "data" "keySecret" "" (lookup "v1" "ConfigMap" .Release.Namespace $name) -}}
+{{- if and $used (not (include "pubsub.hasKeys" .)) (lookup "v1" "Secret" .Release.Namespace (printf "%s-rollback-keys" $name)) -}}
+{{- fail (printf "encryption.existingSecret is empty, but the brokers encrypt their records: set encryption.existingSecret=%s. To store new records unencrypted, roll back, or pass the keys as PUBSUB_STORAGE_KEYS_OLD in broker.extraEnv" $used) -}}
+{{- end -}}
+{{- end -}}
+
 {{- define "pubsub.checks" -}}
+{{- include "pubsub.checkEncryption" . -}}
 {{- include "pubsub.checkFounders" . -}}
 {{- include "pubsub.checkResources" . -}}
 {{- if .Values.broker.managed -}}

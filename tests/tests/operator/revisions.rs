@@ -2,6 +2,7 @@
 
 use super::installed::{Installed, Tool};
 use super::{CLUSTER, described};
+use base64::prelude::*;
 use pubsub_tests::cluster::topic::unique;
 use serde_json::{Value, json};
 
@@ -59,4 +60,45 @@ async fn a_rollback_past_added_partitions_is_applied_whole_and_removes_none() {
         release.upgrade(&grown).await.unwrap();
         space.ready(&name).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a control plane: make operator"]
+async fn brokers_have_every_valid_key_after_a_rollback_past_encryption() {
+    let cluster = CLUSTER.get().await;
+    let release = Installed::new("keys", Tool::Helm4, "broker.log=info").await;
+    let _operator = release.operator(&cluster, &[]).await;
+    let copy = "pubsub-broker-rollback-keys";
+    let mut keys = Vec::new();
+
+    for (name, key) in [("first", [1; 32]), ("second", [255; 32])] {
+        let text = BASE64_URL_SAFE_NO_PAD.encode(key) + "\n";
+        let data = json!({"storage-key": text, "storage-keys-old": "mistyped"});
+        let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": data});
+        release.create(&secret).await;
+        release
+            .upgrade(&format!("encryption.existingSecret={name}"))
+            .await
+            .unwrap();
+
+        keys.push(BASE64_STANDARD.encode(key));
+        keys.sort();
+        let all = json!(BASE64_STANDARD.encode(keys.join(",")));
+        release
+            .until(&format!("secret/{copy}"), "/data/storage-keys-old", all)
+            .await;
+    }
+
+    let forgotten = release.upgrade("broker.log=info").await.unwrap_err();
+    assert!(
+        forgotten
+            .to_string()
+            .contains("set encryption.existingSecret=second"),
+        "{forgotten}"
+    );
+
+    release.helm(&["rollback", "pubsub", "1"]).await.unwrap();
+    let old = variable(&release, "PUBSUB_STORAGE_KEYS_OLD").await;
+    assert_eq!(old["valueFrom"]["secretKeyRef"]["name"], copy);
+    release.upgrade("broker.log=debug").await.unwrap();
 }

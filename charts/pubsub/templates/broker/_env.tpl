@@ -103,6 +103,17 @@
 - name: PUBSUB_STORAGE_KEYS_OLD
   valueFrom: {secretKeyRef: {name: {{ . }}, key: storage-keys-old, optional: true}}
 {{- end }}
+{{- if not (include "pubsub.hasKeys" .) }}
+# The operator writes this Secret if a later revision turns on encryption. After a rollback, its records stay readable.
+- name: PUBSUB_STORAGE_KEYS_OLD
+  valueFrom: {secretKeyRef: {name: {{ include "pubsub.broker" . }}-rollback-keys, key: storage-keys-old, optional: true}}
+{{- end }}
+{{- end -}}
+
+{{/* Whether the values supply a current or an old storage key; empty if not. */}}
+{{- define "pubsub.hasKeys" -}}
+{{- if .Values.encryption.existingSecret -}}true{{- end -}}
+{{- range .Values.broker.extraEnv -}}{{- if hasPrefix "PUBSUB_STORAGE_KEY" .name -}}true{{- end -}}{{- end -}}
 {{- end -}}
 
 {{/* Whether broker.extraEnv supplies the zone, as it must where Kubernetes does not label pods with it; empty if not. */}}

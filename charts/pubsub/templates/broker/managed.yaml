@@ -12,6 +12,9 @@ metadata:
   labels: {{- include "pubsub.labels" $this | nindent 4 }}
 data:
   managed: {{ .Values.broker.managed | default false | quote }}
+  {{- with .Values.encryption.existingSecret }}
+  keySecret: {{ quote . }}
+  {{- end }}
   {{- if .Values.broker.managed }}
   founders: {{ include "pubsub.founders" . | quote }}
   revision: {{ include "pubsub.revision" . | quote }}

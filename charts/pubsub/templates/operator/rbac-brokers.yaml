@@ -29,6 +29,17 @@ rules:
       {{- end }}
     verbs: [get, patch]
   {{- end }}
+  {{- with .Values.encryption.existingSecret }}
+  # To copy the storage keys for a rollback. Server-side apply can create a named object.
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames: [{{ quote . }}]
+    verbs: [get]
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames: [{{ $broker }}-rollback-keys]
+    verbs: [get, create, patch]
+  {{- end }}
   {{- if .Values.broker.managed }}
   - apiGroups: [""]
     resources: [configmaps]

@@ -160,3 +160,25 @@ async fn records_outlive_a_topic_that_kubectl_prunes() {
 
     assert_eq!(topic.equal_log(&ALL).await.len(), 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a kind cluster: make kind-test"]
+async fn encrypted_records_outlive_a_rollback_past_encryption() {
+    let held = release().await;
+    let release = &held.release;
+    let (_, topic) = topic(release, "encrypted").await;
+    let name = unique("key");
+    let key = json!({"storage-key": "A".repeat(43)});
+    let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": key});
+    release.namespace.apply(&secret).await.unwrap();
+    release
+        .upgrade(&["--set", &format!("encryption.existingSecret={name}")])
+        .await;
+    topic.publish(1, "encrypted").await;
+
+    release.roll_back().await;
+
+    topic.publish(1, "plain").await;
+    assert_eq!(topic.equal_log(&ALL).await.len(), 2);
+    assert_eq!(release.restarts().await.unwrap(), 0);
+}
