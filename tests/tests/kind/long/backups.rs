@@ -172,16 +172,19 @@ async fn take(release: &Release) -> Vec<Value> {
 /// Resumes the backup CronJob until the brokers report a successful backup, and then suspends it
 /// again.
 async fn scheduled_backup(release: &Release) {
-    let suspend = async |on: bool| {
-        let patch = json!({"spec": {"suspend": on}}).to_string();
-        release
-            .namespace
-            .call(["patch", "cronjob/pubsub-backup", "-p", &patch])
-            .run()
-            .await
-            .unwrap();
+    // A Job that cannot start must not block the next one.
+    let namespace = &release.namespace;
+    let name_secret = async |name: &str| {
+        let setting = format!("backup.credentialsSecret={name},backup.suspend=false");
+        release.upgrade(&["--set", &setting]).await;
     };
-    suspend(false).await;
+    name_secret("misspelled").await;
+    eventually("a backup has begun", ROLL_DEADLINE, async || {
+        ensure!(namespace.get("cronjob/pubsub-backup").await?["status"]["active"].is_array());
+        Ok(())
+    })
+    .await;
+    name_secret("s3").await;
     eventually("the brokers know of a backup", ROLL_DEADLINE, async || {
         let metrics = Http::new()
             .get(&format!("{}/metrics", release.url(2)))
@@ -194,7 +197,7 @@ async fn scheduled_backup(release: &Release) {
         Ok(())
     })
     .await;
-    suspend(true).await;
+    release.upgrade(&["--set", "backup.suspend=true"]).await;
     eventually("no backup runs", ROLL_DEADLINE, async || {
         ensure!(
             release.namespace.get("cronjob/pubsub-backup").await?["status"]["active"].is_null()
