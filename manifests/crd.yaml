@@ -116,7 +116,7 @@ spec:
                 type: string
               encryption:
                 default: Inherit
-                description: Whether records must be encrypted at rest. Inherit accepts the brokers' configuration. Required cannot be changed later.
+                description: Whether records must be encrypted at rest. Inherit accepts the brokers' configuration.
                 enum:
                 - Inherit
                 - Required
@@ -147,7 +147,7 @@ spec:
                 type: string
               partitions:
                 default: 1
-                description: Number of partitions. It can be increased, but not decreased.
+                description: Number of partitions. It can be increased. A lower number removes none, and the Topic is not Ready until it declares them all.
                 format: uint32
                 maximum: 256.0
                 minimum: 1.0
@@ -202,10 +202,6 @@ spec:
             x-kubernetes-validations:
             - message: minInSyncReplicas must not be more than replicationFactor
               rule: '!has(self.minInSyncReplicas) || !has(self.replicationFactor) || self.minInSyncReplicas <= self.replicationFactor'
-            - message: 'partitions can only grow: existing records are not redistributed'
-              rule: self.partitions >= oldSelf.partitions
-            - message: 'encryption that was Required stays Required: create another Topic'
-              rule: oldSelf.encryption != 'Required' || self.encryption == 'Required'
             - message: topicName must not be '.' or '..'
               rule: '!has(self.topicName) || !(self.topicName in [''.'', ''..''])'
           status:

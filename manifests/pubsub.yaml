@@ -457,6 +457,7 @@ spec:
             - {name: GENESIS_VOTERS, value: "1,2,3"}
             - {name: PUBSUB_LOG, value: "info"}
             - name: PUBSUB_CLUSTER_SECRET
+              value: ""
               valueFrom: {secretKeyRef: {name: pubsub-cluster, key: cluster-secret}}
             - name: PUBSUB_CLUSTER_SECRET_OTHER
               valueFrom: {secretKeyRef: {name: pubsub-cluster, key: cluster-secret-other, optional: true}}
@@ -542,6 +543,7 @@ spec:
             - {name: PUBSUB_WATCH, value: "pubsub"}
             - {name: PUBSUB_BROKERS, value: "http://pubsub.pubsub.svc.cluster.local:8080"}
             - name: PUBSUB_CLUSTER_SECRET
+              value: ""
               valueFrom: {secretKeyRef: {name: pubsub-cluster, key: cluster-secret}}
             # Once it is gone the brokers are gone for good, and deleted Topics are let go.
             - {name: PUBSUB_STATEFULSET, value: "pubsub-broker"}
@@ -675,9 +677,13 @@ spec:
             - {name: PUBSUB_ADMINS, value: "pubsub/*"}
             - {name: PUBSUB_AUDIENCE, value: "pubsub.pubsub"}
             - name: PUBSUB_CLUSTER_SECRET
+              value: ""
               valueFrom: {secretKeyRef: {name: pubsub-cluster, key: cluster-secret}}
             - name: PUBSUB_CLUSTER_SECRET_OTHER
               valueFrom: {secretKeyRef: {name: pubsub-cluster, key: cluster-secret-other, optional: true}}
+            # The operator writes this Secret if a later revision turns on encryption. After a rollback, its records stay readable.
+            - name: PUBSUB_STORAGE_KEYS_OLD
+              valueFrom: {secretKeyRef: {name: pubsub-broker-rollback-keys, key: storage-keys-old, optional: true}}
           ports:
             - {name: http, containerPort: 8080}
             - {name: metrics, containerPort: 8090}

@@ -491,6 +491,7 @@ spec:
             - {name: GENESIS_VOTERS, value: "1,2,3"}
             - {name: PUBSUB_LOG, value: "info"}
             - name: PUBSUB_CLUSTER_SECRET
+              value: ""
               valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
             - name: PUBSUB_CLUSTER_SECRET_OTHER
               valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret-other, optional: true}}
@@ -578,6 +579,7 @@ spec:
             - {name: PUBSUB_WATCH, value: "pubsub"}
             - {name: PUBSUB_BROKERS, value: "http://pubsub.pubsub.svc.cluster.local:8080"}
             - name: PUBSUB_CLUSTER_SECRET
+              value: ""
               valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
             # Once it is gone the brokers are gone for good, and deleted Topics are let go.
             - {name: PUBSUB_STATEFULSET, value: "pubsub-broker"}
@@ -713,9 +715,13 @@ spec:
             - {name: PUBSUB_ADMINS, value: "pubsub/*"}
             - {name: PUBSUB_AUDIENCE, value: "pubsub.pubsub"}
             - name: PUBSUB_CLUSTER_SECRET
+              value: ""
               valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
             - name: PUBSUB_CLUSTER_SECRET_OTHER
               valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret-other, optional: true}}
+            # The operator writes this Secret if a later revision turns on encryption. After a rollback, its records stay readable.
+            - name: PUBSUB_STORAGE_KEYS_OLD
+              valueFrom: {secretKeyRef: {name: pubsub-broker-rollback-keys, key: storage-keys-old, optional: true}}
           ports:
             - {name: http, containerPort: 8080}
             - {name: metrics, containerPort: 8090}
@@ -853,6 +859,7 @@ spec:
         - http://pubsub-broker-0.pubsub-broker.pubsub.svc.cluster.local:8080
       env:
         - name: PUBSUB_CLUSTER_SECRET
+          value: ""
           valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
       resources:
         requests: {cpu: 10m, memory: 16Mi}
@@ -918,6 +925,7 @@ spec:
         - http://pubsub-broker-0.pubsub-broker.pubsub.svc.cluster.local:8080
       env:
         - name: PUBSUB_CLUSTER_SECRET
+          value: ""
           valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
       resources:
         requests: {cpu: 10m, memory: 16Mi}
@@ -991,6 +999,7 @@ spec:
         - http://pubsub-broker-2.pubsub-broker.pubsub.svc.cluster.local:8080
       env:
         - name: PUBSUB_CLUSTER_SECRET
+          value: ""
           valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
       resources:
         requests: {cpu: 10m, memory: 16Mi}
@@ -1054,6 +1063,7 @@ spec:
         - http://pubsub-broker-2.pubsub-broker.pubsub.svc.cluster.local:8080
       env:
         - name: PUBSUB_CLUSTER_SECRET
+          value: ""
           valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
       resources:
         requests: {cpu: 10m, memory: 16Mi}

@@ -1713,6 +1713,7 @@ spec:
             - {name: GENESIS_VOTERS, value: "1,2,3,4,5"}
             - {name: PUBSUB_LOG, value: "info"}
             - name: PUBSUB_CLUSTER_SECRET
+              value: ""
               valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
             - name: PUBSUB_CLUSTER_SECRET_OTHER
               valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret-other, optional: true}}
@@ -1798,6 +1799,7 @@ spec:
             - {name: PUBSUB_WATCH, value: "team-a,team-b"}
             - {name: PUBSUB_BROKERS, value: "http://events.pubsub.svc.example.internal:80"}
             - name: PUBSUB_CLUSTER_SECRET
+              value: ""
               valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
             # Once it is gone the brokers are gone for good, and deleted Topics are let go.
             - {name: PUBSUB_STATEFULSET, value: "events-broker"}
@@ -1953,9 +1955,13 @@ spec:
             - {name: PUBSUB_KAFKA_OUTSIDE_PORT, value: "9095"}
             - {name: PUBSUB_KAFKA_OUTSIDE_ADVERTISED, value: "kafka.example.com:30095"}
             - name: PUBSUB_CLUSTER_SECRET
+              value: ""
               valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
             - name: PUBSUB_CLUSTER_SECRET_OTHER
               valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret-other, optional: true}}
+            # The operator writes this Secret if a later revision turns on encryption. After a rollback, its records stay readable.
+            - name: PUBSUB_STORAGE_KEYS_OLD
+              valueFrom: {secretKeyRef: {name: events-broker-rollback-keys, key: storage-keys-old, optional: true}}
             - name: PUBSUB_PREEMPT
               value: "false"
           ports:
@@ -2591,6 +2597,7 @@ spec:
         - http://events-broker-0.events-broker.pubsub.svc.example.internal:8080
       env:
         - name: PUBSUB_CLUSTER_SECRET
+          value: ""
           valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
       resources:
         requests: {cpu: 10m, memory: 16Mi}
@@ -2658,6 +2665,7 @@ spec:
         - http://events-broker-0.events-broker.pubsub.svc.example.internal:8080
       env:
         - name: PUBSUB_CLUSTER_SECRET
+          value: ""
           valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
       resources:
         requests: {cpu: 10m, memory: 16Mi}
@@ -2733,6 +2741,7 @@ spec:
         - http://events-broker-4.events-broker.pubsub.svc.example.internal:8080
       env:
         - name: PUBSUB_CLUSTER_SECRET
+          value: ""
           valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
       resources:
         requests: {cpu: 10m, memory: 16Mi}
@@ -2798,6 +2807,7 @@ spec:
         - http://events-broker-4.events-broker.pubsub.svc.example.internal:8080
       env:
         - name: PUBSUB_CLUSTER_SECRET
+          value: ""
           valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
       resources:
         requests: {cpu: 10m, memory: 16Mi}

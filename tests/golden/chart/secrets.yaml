@@ -178,6 +178,7 @@ metadata:
     helm.sh/chart: pubsub-0.4.0
 data:
   managed: "false"
+  keySecret: "keys"
 ---
 # Source: pubsub/templates/operator/rbac-brokers.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -211,6 +212,15 @@ rules:
       - data-pubsub-broker-1
       - data-pubsub-broker-2
     verbs: [get, patch]
+  # To copy the storage keys for a rollback. Server-side apply can create a named object.
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames: ["keys"]
+    verbs: [get]
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames: [pubsub-broker-rollback-keys]
+    verbs: [get, create, patch]
 ---
 # Source: pubsub/templates/operator/rbac.yaml
 # Only in its own namespace: the Lease, grants, and whether the brokers' StatefulSet is still there.
@@ -493,6 +503,7 @@ spec:
             - {name: GENESIS_VOTERS, value: "1,2,3"}
             - {name: PUBSUB_LOG, value: "info"}
             - name: PUBSUB_CLUSTER_SECRET
+              value: ""
               valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
             - {name: PUBSUB_TLS_ONLY, value: "true"}
             - name: PUBSUB_CLUSTER_SECRET_OTHER
@@ -583,6 +594,7 @@ spec:
             - {name: PUBSUB_WATCH, value: "pubsub"}
             - {name: PUBSUB_BROKERS, value: "https://pubsub.pubsub.svc.cluster.local:8080"}
             - name: PUBSUB_CLUSTER_SECRET
+              value: ""
               valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
             - {name: PUBSUB_TLS_ONLY, value: "true"}
             # Once it is gone the brokers are gone for good, and deleted Topics are let go.
@@ -722,6 +734,7 @@ spec:
             - {name: PUBSUB_AUDIENCE, value: "pubsub.pubsub"}
             - {name: PUBSUB_TLS_DIR, value: /tls}
             - name: PUBSUB_CLUSTER_SECRET
+              value: ""
               valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
             - {name: PUBSUB_TLS_ONLY, value: "true"}
             - name: PUBSUB_CLUSTER_SECRET_OTHER
@@ -873,6 +886,7 @@ spec:
         - http://pubsub-broker-0.pubsub-broker.pubsub.svc.cluster.local:8080
       env:
         - name: PUBSUB_CLUSTER_SECRET
+          value: ""
           valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
         - {name: PUBSUB_TLS_ONLY, value: "true"}
       resources:
@@ -941,6 +955,7 @@ spec:
         - http://pubsub-broker-0.pubsub-broker.pubsub.svc.cluster.local:8080
       env:
         - name: PUBSUB_CLUSTER_SECRET
+          value: ""
           valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
         - {name: PUBSUB_TLS_ONLY, value: "true"}
       resources:
@@ -1017,6 +1032,7 @@ spec:
         - http://pubsub-broker-2.pubsub-broker.pubsub.svc.cluster.local:8080
       env:
         - name: PUBSUB_CLUSTER_SECRET
+          value: ""
           valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
         - {name: PUBSUB_TLS_ONLY, value: "true"}
       resources:
@@ -1083,6 +1099,7 @@ spec:
         - http://pubsub-broker-2.pubsub-broker.pubsub.svc.cluster.local:8080
       env:
         - name: PUBSUB_CLUSTER_SECRET
+          value: ""
           valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
         - {name: PUBSUB_TLS_ONLY, value: "true"}
       resources:

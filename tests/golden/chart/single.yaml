@@ -198,6 +198,7 @@ spec:
             - {name: GENESIS_VOTERS, value: "1"}
             - {name: PUBSUB_LOG, value: "info"}
             - name: PUBSUB_CLUSTER_SECRET
+              value: ""
               valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
             - name: PUBSUB_CLUSTER_SECRET_OTHER
               valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret-other, optional: true}}
@@ -330,9 +331,13 @@ spec:
             - {name: PUBSUB_ADMINS, value: "pubsub/*"}
             - {name: PUBSUB_AUDIENCE, value: "pubsub.pubsub"}
             - name: PUBSUB_CLUSTER_SECRET
+              value: ""
               valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
             - name: PUBSUB_CLUSTER_SECRET_OTHER
               valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret-other, optional: true}}
+            # The operator writes this Secret if a later revision turns on encryption. After a rollback, its records stay readable.
+            - name: PUBSUB_STORAGE_KEYS_OLD
+              valueFrom: {secretKeyRef: {name: pubsub-broker-rollback-keys, key: storage-keys-old, optional: true}}
           ports:
             - {name: http, containerPort: 8080}
             - {name: metrics, containerPort: 8090}
@@ -465,6 +470,7 @@ spec:
         - http://pubsub-broker-0.pubsub-broker.pubsub.svc.cluster.local:8080
       env:
         - name: PUBSUB_CLUSTER_SECRET
+          value: ""
           valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
       resources:
         requests: {cpu: 10m, memory: 16Mi}
@@ -530,6 +536,7 @@ spec:
         - http://pubsub-broker-0.pubsub-broker.pubsub.svc.cluster.local:8080
       env:
         - name: PUBSUB_CLUSTER_SECRET
+          value: ""
           valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
       resources:
         requests: {cpu: 10m, memory: 16Mi}
@@ -603,6 +610,7 @@ spec:
         - http://pubsub-broker-0.pubsub-broker.pubsub.svc.cluster.local:8080
       env:
         - name: PUBSUB_CLUSTER_SECRET
+          value: ""
           valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
       resources:
         requests: {cpu: 10m, memory: 16Mi}
@@ -666,6 +674,7 @@ spec:
         - http://pubsub-broker-0.pubsub-broker.pubsub.svc.cluster.local:8080
       env:
         - name: PUBSUB_CLUSTER_SECRET
+          value: ""
           valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
       resources:
         requests: {cpu: 10m, memory: 16Mi}
