@@ -77,7 +77,7 @@ async fn copy(secrets: &Api<Secret>, source: &str, target: &str) -> anyhow::Resu
     let secret = json!({
         "apiVersion": "v1",
         "kind": "Secret",
-        "metadata": {"annotations": keep::annotations()},
+        "metadata": {"name": target, "annotations": keep::annotations()},
         "data": {OLD_KEYS: STANDARD.encode(all)},
     });
     let params = PatchParams::apply("pubsub-operator").force();
