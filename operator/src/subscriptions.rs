@@ -287,13 +287,20 @@ async fn reconcile_one(
     (key, entry, settled)
 }
 
-/// Chooses the group that already has a queue on the topic, if there is one. Returns its state.
+/// Chooses the group that already has a queue on each named topic, if there is one. Returns its
+/// state.
 async fn settle_group(
     brokers: &Brokers,
     wanted: &mut Wanted,
 ) -> Result<Option<GroupStatus>, CallError> {
-    let topic = &wanted.settings.topic;
-    let has_queue = |group: &GroupStatus| group.work.iter().any(|work| work.topic == *topic);
+    let has_queue = |group: &GroupStatus| {
+        let mut named = wanted
+            .settings
+            .topic
+            .split(',')
+            .filter(|it| !it.contains('*'));
+        named.all(|topic| group.work.iter().any(|work| work.topic == topic))
+    };
 
     let current = brokers.group(&wanted.group.name).await?;
     if !current.as_ref().is_some_and(has_queue) {

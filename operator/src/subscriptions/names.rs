@@ -152,15 +152,17 @@ impl Known {
     /// Only its status records which one, and a restored object has none.
     pub(super) fn earlier_groups(&self, object: &Subscription) -> Vec<Group> {
         let namespace = Key::of(object).namespace;
-        let topic = self.own_topic(object, &object.spec.topic).ok();
-        let owner = topic
+        let names = object.spec.topic.split(',');
+        let owners: Vec<_> = names
+            .filter_map(|name| self.own_topic(object, name).ok())
             .filter(|topic| {
                 other_namespace(object).is_none()
                     && !self.tenancy.is_own_topic(&namespace, &topic.name)
             })
-            .and_then(|topic| Owner::read(topic.config.owner.as_ref()?));
+            .filter_map(|topic| Owner::read(topic.config.owner.as_ref()?))
+            .collect();
 
-        let prefixes = owner.iter().flat_map(Owner::earlier_prefixes);
+        let prefixes = owners.iter().flat_map(Owner::earlier_prefixes);
         prefixes
             .map(|prefix| group_with(prefix, object))
             .filter(|group| !self.tenancy.is_foreign_group(&namespace, &group.name))

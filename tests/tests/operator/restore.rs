@@ -343,6 +343,23 @@ async fn topics_and_groups_are_restored_under_their_names_from_before_a_prefix()
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
+async fn a_list_of_topics_from_before_a_prefix_is_restored_with_its_group() {
+    let team = ApiServer::separate().await.namespace("team").await;
+    let mut release = Release::install(&team, Manifests::default()).await;
+    for name in ["urgent", "bulk"] {
+        release.declare(name, json!({})).await;
+    }
+    release
+        .subscribe("bulk", json!({"topic": "urgent,bulk"}))
+        .await;
+    release.work("bulk", 0).await;
+    release.set_prefix("team.").await;
+
+    release.check_restore().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a control plane: make operator"]
 async fn a_topic_with_records_does_not_make_way_for_a_restored_one() {
     let team = ApiServer::separate().await.namespace("team").await;
     let mut release = Release::install(&team, Manifests::default()).await;
