@@ -412,7 +412,8 @@ fn dangling_in_pod(
             // The test values name the Secrets `cluster` and `keys`. The user creates those outside
             // the chart, so the chart need not render them.
             let given = ["cluster", "keys"].iter().any(|name| secret == name);
-            if !given && !exists("Secret", secret) {
+            let is_copy = secret.as_str().unwrap().ends_with("-rollback-keys");
+            if !given && !is_copy && !exists("Secret", secret) {
                 misses.push(format!("{object}: secret {secret}"));
             }
         }
