@@ -190,6 +190,7 @@ impl Controller {
                 heir: self.objects.heir(&key, &tenancy),
                 is_orphaning: entry.is_orphaning,
                 restored: uid.and_then(|uid| self.restored.get(uid)).cloned(),
+                prefixes: self.objects.prefixes(&key.namespace),
                 tenancy,
                 groups,
                 generation_since: entry.generation_since,

@@ -24,6 +24,7 @@ use crate::tenancy::{Standing, Tenancy};
 use kube::runtime::events::Recorder;
 use pubsub_client::transport::CallError;
 use pubsub_core::wire::admin::TopicDescription;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -79,6 +80,8 @@ pub struct Job {
     pub is_orphaning: bool,
     /// The topic that `pubsub restore` had marked for this object at the last survey.
     pub restored: Option<String>,
+    /// The tenant prefixes that topics of the object's namespace have had.
+    pub prefixes: BTreeSet<String>,
     /// The consumer groups that read the topic, or `None` if they are unknown. If the topic is
     /// known to have no groups, the count is zero.
     pub groups: Option<GroupsStatus>,

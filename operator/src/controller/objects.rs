@@ -59,6 +59,9 @@ pub struct Entry {
 pub struct Objects {
     entries: BTreeMap<Key, Entry>,
     by_topic: BTreeMap<String, BTreeSet<Key>>,
+    /// The prefixes that each namespace's objects have had. They outlast the objects, so that a
+    /// successor finds the topic of a deleted one.
+    prefixes: BTreeMap<String, BTreeSet<String>>,
 }
 
 fn version(topic: &Topic) -> Option<u64> {
@@ -124,6 +127,13 @@ impl Objects {
             .or_default()
             .insert(key.clone());
 
+        if let Some(owner) = Owner::of(&topic).filter(|owner| !owner.prefix.is_empty()) {
+            self.prefixes
+                .entry(owner.namespace)
+                .or_default()
+                .insert(owner.prefix);
+        }
+
         let topic = Arc::new(topic);
         let entry = Entry {
             is_orphaning: is_orphaning(&topic),
@@ -164,6 +174,10 @@ impl Objects {
     /// Returns an object's entry for updating.
     pub fn get_mut(&mut self, key: &Key) -> Option<&mut Entry> {
         self.entries.get_mut(key)
+    }
+
+    pub(crate) fn prefixes(&self, namespace: &str) -> BTreeSet<String> {
+        self.prefixes.get(namespace).cloned().unwrap_or_default()
     }
 
     /// Returns the keys of all objects.
@@ -223,7 +237,10 @@ impl Objects {
         let mut unnamed = neighbors
             .map(|(_, entry)| &entry.topic)
             .filter(|topic| stays(topic) && !topic.had_topic());
-        let heir = unnamed.find(|topic| prefixed(prefix, topic.declared_name()) == name)?;
+        let heir = unnamed.find(|topic| {
+            let declared = topic.declared_name();
+            declared == owner.declared_name() || prefixed(prefix, declared) == name
+        })?;
         Owner::of(heir)
     }
 

@@ -18,6 +18,7 @@ use kube::Api;
 use pubsub_client::transport::CallError;
 use pubsub_core::access::source_topic;
 use pubsub_core::ids::TopicName;
+use std::collections::BTreeSet;
 use tracing::warn;
 
 /// The names that an object's topic may have.
@@ -28,13 +29,23 @@ struct Candidates {
     new: String,
 }
 
-fn candidates(topic: &Topic, namespace: &str, tenancy: &Tenancy) -> Candidates {
+fn candidates(
+    topic: &Topic,
+    namespace: &str,
+    tenancy: &Tenancy,
+    prefixes: &BTreeSet<String>,
+) -> Candidates {
     let new = prefixed(tenancy.prefix(namespace), topic.declared_name());
 
     let mut earlier = vec![
         topic.topic_name().to_owned(),
         topic.declared_name().to_owned(),
     ];
+    earlier.extend(
+        prefixes
+            .iter()
+            .map(|it| prefixed(it, topic.declared_name())),
+    );
     earlier.dedup();
     earlier.retain(|name| *name != new && !tenancy.is_foreign_topic(namespace, name));
 
@@ -87,7 +98,8 @@ impl Pass<'_> {
                 return Ok(Some(Found::new(Outcome::Pending(message), Again::BackOff)));
             }
 
-            let Candidates { earlier, new } = candidates(&self.topic, &namespace, &tenancy);
+            let Candidates { earlier, new } =
+                candidates(&self.topic, &namespace, &tenancy, &self.job.prefixes);
             let name = match self.first_of_namespace(earlier).await {
                 Ok(Some(name)) => name,
                 Ok(None) => match fault(&new, &namespace, &tenancy) {
@@ -284,7 +296,8 @@ mod tests {
                 topic_name: recorded.map(str::to_owned),
                 ..TopicStatus::default()
             });
-            let Candidates { earlier, new } = candidates(&topic, namespace, &tenancy());
+            let Candidates { earlier, new } =
+                candidates(&topic, namespace, &tenancy(), &BTreeSet::new());
             format!("{} > {new}", earlier.join(" "))
         };
         assert_eq!(names("orders", None, "n"), "orders > n.orders");

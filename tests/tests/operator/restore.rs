@@ -377,3 +377,25 @@ async fn a_topic_with_records_does_not_make_way_for_a_restored_one() {
     release.pubsub(&["topic", "delete", "jobs", "--yes"]).await;
     assert_eq!(team.ready("jobs").await.topic_name(), "old.jobs");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a control plane: make operator"]
+async fn a_renamed_resource_keeps_its_topic_from_before_a_prefix() {
+    let team = ApiServer::separate().await.namespace("team").await;
+    let mut release = Release::install(&team, Manifests::default()).await;
+    release.set_prefix("old.").await;
+    team.apply("jobs", &json!({})).await.unwrap();
+    release.work("jobs", 0).await;
+    release.set_prefix("new.").await;
+
+    team.apply("tasks", &json!({"topicName": "jobs"}))
+        .await
+        .unwrap();
+    delete(&team, "pst/jobs").await;
+
+    assert_eq!(team.ready("tasks").await.topic_name(), "old.jobs");
+    assert_eq!(
+        items(&release.state().await.unwrap()["old.jobs/0"]).count(),
+        3
+    );
+}
