@@ -283,7 +283,7 @@ impl<'a> Restore<'a> {
     }
 
     /// Restores everything, and returns a summary of the parts that completed. Returns `None` if
-    /// the cluster is too old for the backup, or stopped responding.
+    /// the cluster cannot take the backup, or stopped responding.
     async fn all(&self, failures: &mut Failures) -> Option<Restored> {
         if let Err(failure) = self.require_feature_level().await {
             failures.add_about("import".to_owned(), failure);
@@ -291,10 +291,11 @@ impl<'a> Restore<'a> {
         }
 
         let admin = self.client.admin();
-        let namespaces = &match Namespaces::read(&admin, &self.manifest.topics).await {
+        let is_copy = self.args.rename.is_some();
+        let namespaces = &match Namespaces::read(&admin, &self.manifest.topics, is_copy).await {
             Ok(namespaces) => namespaces,
-            Err(error) => {
-                failures.add_about("topics".to_owned(), error.into());
+            Err(failure) => {
+                failures.add_about("topics".to_owned(), failure);
                 return None;
             }
         };

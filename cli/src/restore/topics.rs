@@ -69,7 +69,12 @@ async fn complete(
         let text = format!(
             "the topic already exists with {has} partition(s), but in the backup it has {wants}"
         );
-        Failure::local(text).hint("restore into a cluster that does not have the backup's topics")
+        Failure::local(text).hint(match found.config.owner {
+            Some(_) => {
+                "if it is empty, recreate it with the backup's partitions in its Topic resource"
+            }
+            None => "restore into a cluster that does not have the backup's topics",
+        })
     };
 
     // The owner's declaration lacks the partitions that were added outside it.

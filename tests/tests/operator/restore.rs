@@ -69,12 +69,16 @@ impl<'a> Release<'a> {
     }
 
     async fn pubsub(&self, arguments: &[&str]) {
+        let output = self.try_pubsub(arguments).await;
+        assert!(output.status.success(), "{arguments:?}: {output:?}");
+    }
+
+    async fn try_pubsub(&self, arguments: &[&str]) -> std::process::Output {
         let mut command = tokio::process::Command::new(binary("pubsub"));
         command
             .args(arguments)
             .env("PUBSUB_BROKERS", self.cluster.urls().join(","));
-        let output = command.kill_on_drop(true).output().await.unwrap();
-        assert!(output.status.success(), "{arguments:?}: {output:?}");
+        command.kill_on_drop(true).output().await.unwrap()
     }
 
     async fn get(&self, path: &str) -> Value {
@@ -398,4 +402,52 @@ async fn a_renamed_resource_keeps_its_topic_from_before_a_prefix() {
         items(&release.state().await.unwrap()["old.jobs/0"]).count(),
         3
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a control plane: make operator"]
+async fn a_restore_gives_no_resource_the_records_of_another() {
+    let team = ApiServer::separate().await.namespace("team").await;
+    let mut release = Release::install(&team, Manifests::default()).await;
+    for name in ["jobs", "bills"] {
+        release.declare(name, json!({})).await;
+        release.work(name, 0).await;
+    }
+    release.set_prefix("team.").await;
+    release.declare("team.jobs", json!({})).await;
+    let directory = TempDir::new().unwrap();
+    let backup = directory.path().to_str().unwrap();
+    release.pubsub(&["backup", backup]).await;
+
+    let mut manifests = release.lose().await;
+    manifests.topics.clear();
+    let mut release = Release::install(&team, manifests).await;
+    release
+        .declare("invoices", json!({"topicName": "bills"}))
+        .await;
+    release.declare("jobs", json!({})).await;
+    let stranger = json!({"kind": "Topic", "namespace": "other", "name": "bills", "uid": "1"});
+    let taken = json!({"name": "bills", "owner": stranger});
+    ask(&release.cluster, "POST", "/admin/topics", &taken).await;
+
+    for topic in ["bills", "team.jobs"] {
+        let refused = release.try_pubsub(&["restore", backup]).await;
+        let said = String::from_utf8_lossy(&refused.stderr);
+        assert!(
+            !refused.status.success() && said.contains(&format!("topic {topic} belongs")),
+            "{said}"
+        );
+        assert!(described(&release.cluster, "jobs").await.is_none());
+
+        if topic == "team.jobs" {
+            release.abandon("jobs").await;
+        }
+        release.pubsub(&["topic", "delete", topic, "--yes"]).await;
+    }
+    release.pubsub(&["restore", backup]).await;
+    release.declare("jobs", json!({})).await;
+
+    assert_eq!(release.topic("jobs").await["name"], "jobs");
+    let told = team.event("invoices", "Restored").await;
+    assert!(told.contains("restored topic bills"), "{told}");
 }
