@@ -171,6 +171,7 @@ pub(crate) fn job(topic: Topic) -> Job {
         heir: None,
         is_orphaning: false,
         restored: None,
+        prefixes: Default::default(),
         groups: None,
         generation_since: Instant::now(),
         observed_at: None,
