@@ -19,7 +19,7 @@ const INSTALL_DEADLINE: Duration = Duration::from_secs(900);
 pub(crate) enum Tool {
     Helm3,
     Helm4,
-    /// Helm 4 under the field manager of Flux.
+    /// Server-side apply under the field manager of Flux's Helm controller.
     Flux,
     /// `helm template | kubectl apply`.
     Kubectl,
@@ -42,25 +42,18 @@ impl Installed {
     }
 
     pub(crate) async fn in_space(space: Space, tool: Tool, settings: &str) -> Self {
-        let script = checkout(if matches!(tool, Tool::Helm4 | Tool::Flux) {
+        let script = checkout(if tool == Tool::Helm4 {
             "scripts/helm4.sh"
         } else {
             "scripts/helm.sh"
         });
-        let mut helm = Call::of(&script, [])
+        let helm = Call::of(&script, [])
             .within(INSTALL_DEADLINE)
             .run()
             .await
             .unwrap()
             .trim()
             .to_owned();
-        if tool == Tool::Flux {
-            // Helm's field manager is the name that the program is called by.
-            let link = space.server.dir().join(&space.name).join("helm-controller");
-            std::fs::create_dir_all(link.parent().unwrap()).unwrap();
-            std::os::unix::fs::symlink(&helm, &link).unwrap();
-            helm = link.display().to_string();
-        }
         let release = Self { space, tool, helm };
         release.upgrade(settings).await.unwrap();
         release
@@ -80,7 +73,7 @@ impl Installed {
             "--set",
             settings,
         ];
-        if matches!(self.tool, Tool::Helm3 | Tool::Helm4 | Tool::Flux) {
+        if matches!(self.tool, Tool::Helm3 | Tool::Helm4) {
             return self
                 .helm(&[&["upgrade", "--install"], &rest[..]].concat())
                 .await;
@@ -91,6 +84,9 @@ impl Installed {
         let mut apply = vec!["apply", "-f", "-"];
         if self.tool == Tool::KubectlServerSide {
             apply.extend(["--server-side", "--force-conflicts"]);
+        }
+        if self.tool == Tool::Flux {
+            apply.extend(["--server-side", "--field-manager=helm-controller"]);
         }
         if self.tool == Tool::KubectlPrune {
             apply.extend([

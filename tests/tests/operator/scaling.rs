@@ -26,7 +26,7 @@ async fn hand_over_and_back(tool: Tool) {
     let _operator = release.operator(&cluster, &[]).await;
     let installed = version(&release).await;
     let managed = format!("{four},broker.managed=true");
-    if tool != Tool::Kubectl {
+    if matches!(tool, Tool::Helm3 | Tool::Helm4) {
         let refused = release.upgrade(&managed).await.unwrap_err().to_string();
         assert!(
             refused.contains("annotate statefulset pubsub-broker helm.sh/resource-policy=keep"),
@@ -72,10 +72,10 @@ async fn hand_over_and_back(tool: Tool) {
     // second attempt reaches the check that forbids scaling down.
     for _ in 0..2 {
         let back = match tool {
-            Tool::Kubectl | Tool::KubectlPrune | Tool::KubectlServerSide => {
+            Tool::Kubectl | Tool::KubectlPrune | Tool::KubectlServerSide | Tool::Flux => {
                 release.upgrade(four).await
             }
-            Tool::Helm3 | Tool::Helm4 | Tool::Flux => {
+            Tool::Helm3 | Tool::Helm4 => {
                 release
                     .helm(&["rollback", "pubsub", "1", "--no-hooks"])
                     .await
@@ -96,7 +96,7 @@ async fn hand_over_and_back(tool: Tool) {
         .await
         .unwrap();
     assert_eq!(release.get(SET).await.unwrap()["spec"]["replicas"], 6);
-    if tool != Tool::Kubectl {
+    if matches!(tool, Tool::Helm3 | Tool::Helm4) {
         release
             .helm(&["rollback", "pubsub", "3", "--no-hooks"])
             .await
