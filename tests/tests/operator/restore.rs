@@ -236,7 +236,10 @@ impl<'a> Release<'a> {
                 format!("Subscription {name}"),
                 pick(&status, &["topicName", "group"]),
             );
-            state.insert(format!("group of {name}"), progress.chain(queues).collect());
+            // The order of a group's topics differs between clusters.
+            let mut rows: Vec<_> = progress.chain(queues).collect();
+            rows.sort_by_key(Value::to_string);
+            state.insert(format!("group of {name}"), json!(rows));
         }
         Ok(state)
     }
