@@ -248,8 +248,10 @@ impl Control {
             if !is_successor && is_id_in_use && id != me {
                 // Two processes have the same broker id. Keep the registered process and reject the
                 // new one. Wait for two session timeouts first, because the registered process may
-                // have died and its session may not have expired yet.
-                if now >= responding_since + 2 * timing.session {
+                // have died and its session may not have expired yet. A suspension of the
+                // controller extends that session, so only an answer proves that both run.
+                let both_run = session.answered >= responding_since + timing.session;
+                if both_run && now >= responding_since + 2 * timing.session {
                     let reason = format!(
                         "another running process is broker {id}; give this broker its own id"
                     );

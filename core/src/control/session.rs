@@ -273,6 +273,7 @@ impl Control {
             session.heard = Some(session.heard.map_or(asked, |heard| heard.max(asked)));
         }
         if leading.current.registered(from, *run_id).is_some() {
+            session.answered = session.answered.max(asked);
             if asked >= session.last_ack {
                 session.last_ack = asked;
                 // `first_refusal` records when the broker refused a connection, which suggests that

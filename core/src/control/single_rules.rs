@@ -8,7 +8,7 @@ use super::{
     Action, Control, ControlConfig, Event, Hard, Input, fixture, may_have_outdated_brokers,
 };
 use crate::Mono;
-use crate::ids::{At, BrokerId, ControllerEpoch, RunId, Start, StorageId};
+use crate::ids::{At, BrokerEpoch, BrokerId, ControllerEpoch, RunId, Start, StorageId};
 use crate::peer::messages::{ImageBody, Message, Registration};
 use crate::rules::Rules;
 use std::sync::Arc;
@@ -805,4 +805,66 @@ fn a_start_looks_for_release_0_2_unless_the_stored_image_rules_it_out() {
     assert!(may_have_outdated_brokers(Some(&outdated)));
     assert!(!may_have_outdated_brokers(Some(&upgraded)));
     assert!(!may_have_outdated_brokers(Some(&raised)));
+}
+
+/// Delivers a message, and lets broker 1 accept all proposals. Returns whether a process was
+/// refused.
+fn refuses_after(machine: &mut Control, now: Mono, from: u32, message: Message) -> bool {
+    let mut is_refused = false;
+    for action in tell(machine, now, from, message) {
+        let Action::Send { to, message } = action else {
+            continue;
+        };
+        is_refused |= match message {
+            Message::Accept { epoch, at, .. } if to == b(1) => {
+                let accepted = Message::Accepted {
+                    epoch,
+                    at,
+                    storage_id: fixture::storage(1),
+                };
+                refuses_after(machine, now, 1, accepted)
+            }
+            other => matches!(other, Message::RegisterRefused { .. }),
+        };
+    }
+    is_refused
+}
+
+#[test]
+fn a_suspended_controller_refuses_a_new_volume_only_if_the_old_process_answers() {
+    let (mut machine, now) = candidate();
+    let epoch = machine.hard().epoch;
+    let promise = Message::Grant {
+        epoch,
+        granted: true,
+        accepted: fixture::image(3).at,
+        image: None,
+        to_storage: fixture::storage(2),
+        storage_id: fixture::storage(1),
+    };
+    let ack = |sequence, run_id| Message::HeartbeatAck {
+        epoch,
+        sequence,
+        broker_epoch: BrokerEpoch(1),
+        run_id,
+        applied: At::default(),
+        can_lead: false,
+        stopping: false,
+        storage_ok: true,
+        needs_level: 0,
+    };
+    let mut request = register(3, NEW_RUN, super::VERSIONS.1);
+    if let Message::Register(registration) = &mut request {
+        registration.storage_id = fixture::storage(99);
+    }
+    assert!(!refuses_after(&mut machine, now, 1, promise));
+    assert!(!refuses_after(&mut machine, now, 3, ack(now, NEW_RUN)));
+
+    let later = now + 10_000;
+    machine.step(later, Input::Tick);
+    assert!(!refuses_after(&mut machine, later, 3, ack(later, NEW_RUN)));
+    assert!(!refuses_after(&mut machine, later, 3, request));
+
+    let of_old_process = ack(later, fixture::run(3));
+    assert!(refuses_after(&mut machine, later, 3, of_old_process));
 }

@@ -272,6 +272,9 @@ impl Leading {
 pub(super) struct Session {
     /// When the broker's registered process was last known to be alive.
     pub(super) last_ack: Mono,
+    /// When the last heartbeat that the registered process answered was sent. Unlike `last_ack`,
+    /// this does not advance when the controller was suspended.
+    pub(super) answered: Mono,
     /// When any process with this broker id last responded. Unlike `last_ack`, this includes
     /// processes that are not registered, because a voter can vote before it is registered.
     pub(super) heard: Option<Mono>,
@@ -309,6 +312,7 @@ impl Session {
     pub(super) fn new(now: Mono, heard: bool) -> Self {
         Self {
             last_ack: now,
+            answered: 0,
             heard: heard.then_some(now),
             newcomer: None,
             applied: At::default(),
