@@ -10,6 +10,7 @@
     reason = "an outcome is built once for each object and pass"
 )]
 
+mod earlier;
 mod names;
 mod plan;
 mod selected;
@@ -20,8 +21,8 @@ use crate::controller::objects::Key;
 use crate::controller::watch::{Seen, Watch};
 use crate::crd::subscription::{Subscription, SubscriptionStatus};
 use crate::queue::{jittered, next_poll};
+use crate::reconcile::Context;
 use crate::reconcile::kubernetes::apply_status_if_unchanged;
-use crate::reconcile::{Context, apply_status};
 use crate::tenancy::{NOT_A_TENANT, Tenancy};
 use futures::StreamExt;
 use jiff::Timestamp;
@@ -272,9 +273,9 @@ async fn reconcile_one(
     };
     let settled = match tokio::time::timeout(PASS_TIME_MAX, reconcile_all).await {
         Ok(Ok(settled)) => settled,
-        // The object was deleted or recreated during the reconciliation. No retry is needed,
-        // because the watch will deliver that change.
-        Ok(Err(kube::Error::Api(status))) if [404, 409].contains(&status.code) => true,
+        // The object was deleted or written during the reconciliation. The watch delivers that
+        // change before the retry.
+        Ok(Err(kube::Error::Api(status))) if [404, 409].contains(&status.code) => false,
         Ok(Err(error)) => {
             warn!(subscription = %key, %error, "API server refused the request or did not respond");
             false
@@ -287,29 +288,32 @@ async fn reconcile_one(
     (key, entry, settled)
 }
 
-/// Chooses the group that already has a queue on each named topic, if there is one. Returns its
-/// state.
+/// Returns an object to its group from before the current prefix, if it had one. Returns the state
+/// of the chosen group.
 async fn settle_group(
     brokers: &Brokers,
     wanted: &mut Wanted,
 ) -> Result<Option<GroupStatus>, CallError> {
-    let has_queue = |group: &GroupStatus| {
-        let mut named = wanted
-            .settings
-            .topic
-            .split(',')
-            .filter(|it| !it.contains('*'));
-        named.all(|topic| group.work.iter().any(|work| work.topic == topic))
-    };
-
+    let earlier = &wanted.earlier;
     let current = brokers.group(&wanted.group.name).await?;
-    if !current.as_ref().is_some_and(has_queue) {
-        for earlier in &wanted.earlier_groups {
-            if let Some(found) = brokers.group(&earlier.name).await?.filter(has_queue) {
-                wanted.group = earlier.clone();
-                return Ok(Some(found));
-            }
+    if current.as_ref().is_some_and(|it| earlier.is_at_work(it)) {
+        return Ok(current);
+    }
+
+    let name = wanted.group.name.clone();
+    for other in earlier.groups.iter().filter(|it| it.name != name) {
+        let found = brokers.group(&other.name).await?;
+        let Some(found) = found.filter(|it| earlier.prefers(it, current.as_ref())) else {
+            continue;
+        };
+
+        if current.is_some_and(|it| earlier.is_disposable(&it, &wanted.settings.topic))
+            && let Err(error) = brokers.delete_group(&name).await
+        {
+            warn!(group = name, %error, "unused group was not deleted");
         }
+        wanted.group = other.clone();
+        return Ok(Some(found));
     }
     Ok(current)
 }
@@ -328,11 +332,14 @@ async fn bring(brokers: &Brokers, mut wanted: Wanted) -> Result<Outcome, CallErr
             );
             group = brokers.group(&wanted.group.name).await?;
         }
-        let progress = selected.progress(&wanted.group, settings, group.as_ref());
+        let mut progress = selected.progress(&wanted.group, settings, group.as_ref());
+        progress
+            .warnings
+            .extend(group.and_then(|it| wanted.earlier.warning(&it)));
         return Ok(Outcome::Taking(progress));
     }
 
-    let work = match wanted.met_by(group.as_ref()) {
+    let mut work = match wanted.met_by(group.as_ref()) {
         Some(work) => work,
         None => {
             let work = brokers
@@ -351,6 +358,8 @@ async fn bring(brokers: &Brokers, mut wanted: Wanted) -> Result<Outcome, CallErr
             wanted.met_by(group.as_ref()).unwrap_or(work)
         }
     };
+    work.warnings
+        .extend(group.as_ref().and_then(|it| wanted.earlier.warning(it)));
     let ends = if wanted.needs_ends(group.as_ref()) {
         Some(brokers.ends(&wanted.settings.topic).await?)
     } else {
@@ -396,11 +405,8 @@ async fn tell(
     let written_ago = entry.written_at.map(|at| at.elapsed());
     if status::is_due(entry.object.status.as_ref(), &status, written_ago) {
         let api: Api<Subscription> = Api::namespaced(context.kube.clone(), &key.namespace);
-        let written = if is_ignored {
-            apply_status_if_unchanged(&api, &entry.object.metadata, &status).await?
-        } else {
-            apply_status(&api, &entry.object.metadata, &status).await?
-        };
+        // An administrator may just have set the group in the status.
+        let written = apply_status_if_unchanged(&api, &entry.object.metadata, &status).await?;
         entry.written_at = Some(Instant::now());
         // Cache the written object only if its generation is unchanged. A newer generation means
         // that the spec was edited meanwhile. If it were cached here, its watch event would look

@@ -88,6 +88,12 @@ impl Tenancy {
         !prefix.is_empty() && source_topic(topic).starts_with(prefix)
     }
 
+    /// Returns whether a topic belongs to any tenant.
+    pub(crate) fn has_tenant(&self, topic: &str) -> bool {
+        let mut prefixes = self.tenants.values().flatten().chain(&self.unmanaged);
+        prefixes.any(|prefix| source_topic(topic).starts_with(prefix))
+    }
+
     /// Returns whether `topic` belongs to a tenant other than `namespace`.
     pub fn is_foreign_topic(&self, namespace: &str, topic: &str) -> bool {
         self.is_foreign_group(namespace, source_topic(topic))

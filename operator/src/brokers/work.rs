@@ -7,6 +7,15 @@ use pubsub_core::wire::admin::{GroupStatus, TopicDescription};
 use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::work::{WorkSettings, WorkStatus};
 
+/// Returns whether a group has members, or has workers or progress on a topic that `counts`.
+pub(crate) fn has_started(group: &GroupStatus, counts: impl Fn(&str) -> bool) -> bool {
+    let mut places = group.partitions.iter().filter(|place| counts(&place.topic));
+    let mut queues = group.work.iter().filter(|work| counts(&work.topic));
+    !group.members.is_empty()
+        || places.any(|place| place.committed >= 0)
+        || queues.any(|work| work.waiting_workers + work.out + work.retries > 0)
+}
+
 impl Brokers {
     /// Returns all topics.
     ///
@@ -38,6 +47,10 @@ impl Brokers {
             Err(error) if is(&error, ProblemCode::GroupNotFound) => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    pub(crate) async fn delete_group(&self, name: &str) -> Result<(), CallError> {
+        self.client.admin().delete_group(name).await.map(drop)
     }
 
     /// Returns a topic with the end offsets of its partitions. The end offset of a partition is

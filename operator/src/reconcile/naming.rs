@@ -16,10 +16,10 @@ use crate::status::{self, Differs, Outcome, Seen};
 use crate::tenancy::{self, NOT_A_TENANT, Standing, Tenancy, prefixed};
 use kube::Api;
 use pubsub_client::transport::CallError;
-use pubsub_core::access::source_topic;
+use pubsub_core::access::{DEAD_LETTERS, source_topic};
 use pubsub_core::ids::TopicName;
 use std::collections::BTreeSet;
-use tracing::warn;
+use tracing::{debug, warn};
 
 /// The names that an object's topic may have.
 struct Candidates {
@@ -167,6 +167,12 @@ impl Pass<'_> {
             return Ok(false);
         }
         brokers.delete(&self.name, &self.me.uid, true).await?;
+
+        // A Subscription with `deadLetterRetention` has created this topic.
+        let dead_letters = format!("{}{DEAD_LETTERS}", self.name);
+        if let Err(error) = brokers.delete(&dead_letters, &self.me.uid, true).await {
+            debug!(topic = dead_letters, %error, "dead-letter topic is kept");
+        }
         Ok(true)
     }
 

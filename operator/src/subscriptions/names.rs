@@ -1,6 +1,7 @@
 //! Resolves a `Subscription` to a group and topics on the brokers, and checks that its namespace
 //! may use them. This module does no IO.
 
+use super::earlier::History;
 use super::status::{Group, Outcome};
 use crate::controller::objects::Key;
 use crate::crd::subscription::Subscription;
@@ -17,6 +18,7 @@ pub(super) struct Known {
     pub(super) tenancy: Arc<Tenancy>,
     /// The topics that `Topic` objects own, by object.
     pub(super) owned: BTreeMap<Key, TopicDescription>,
+    pub(super) histories: BTreeMap<String, Arc<History>>,
     /// The grants on the brokers. They are fetched only if some `Subscription` refers to a Topic in
     /// another namespace, and are empty otherwise.
     pub(super) grants: GrantSpecs,
@@ -32,7 +34,7 @@ pub(super) fn other_namespace(object: &Subscription) -> Option<&str> {
         .filter(|named| Some(*named) != object.metadata.namespace.as_deref())
 }
 
-fn group_with(prefix: &str, object: &Subscription) -> Group {
+pub(super) fn group_with(prefix: &str, object: &Subscription) -> Group {
     Group {
         name: prefixed(prefix, object.group()),
         prefix: prefix.to_owned(),
@@ -96,6 +98,7 @@ impl Known {
         topics: Vec<TopicDescription>,
         grants: GrantSpecs,
     ) -> Self {
+        let histories = History::by_namespace(&tenancy, &topics);
         let ranked = topics.into_iter().filter_map(|topic| {
             let Owner {
                 namespace,
@@ -123,6 +126,7 @@ impl Known {
         Self {
             tenancy,
             owned,
+            histories,
             grants,
         }
     }
@@ -146,27 +150,6 @@ impl Known {
             );
             Outcome::Refused("TopicMissing", text)
         })
-    }
-
-    /// Returns the groups that an object may have had on a topic from before the current tenant.
-    /// Only its status records which one, and a restored object has none.
-    pub(super) fn earlier_groups(&self, object: &Subscription) -> Vec<Group> {
-        let namespace = Key::of(object).namespace;
-        let names = object.spec.topic.split(',');
-        let owners: Vec<_> = names
-            .filter_map(|name| self.own_topic(object, name).ok())
-            .filter(|topic| {
-                other_namespace(object).is_none()
-                    && !self.tenancy.is_own_topic(&namespace, &topic.name)
-            })
-            .filter_map(|topic| Owner::read(topic.config.owner.as_ref()?))
-            .collect();
-
-        let prefixes = owners.iter().flat_map(Owner::earlier_prefixes);
-        prefixes
-            .map(|prefix| group_with(prefix, object))
-            .filter(|group| !self.tenancy.is_foreign_group(&namespace, &group.name))
-            .collect()
     }
 
     /// Returns the topic that an object consumes.

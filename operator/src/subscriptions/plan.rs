@@ -1,6 +1,7 @@
 //! Builds the broker requests for a `Subscription`, and interprets the responses. This module does
 //! no IO.
 
+use super::earlier::Earlier;
 use super::names::{self, Known};
 use super::selected::{self, Selected};
 use super::status::{Group, Outcome, Progress};
@@ -24,8 +25,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Wanted {
     pub(super) group: Group,
-    /// The groups to continue instead, if one has a queue on the topic and `group` has none.
-    pub(super) earlier_groups: Vec<Group>,
+    pub(super) earlier: Earlier,
     /// All work queue settings of the group for the topic. A setting that the spec omits is reset
     /// to its default. The exception is `paused`, which stays unchanged if the spec omits it.
     pub(super) settings: WorkSettings,
@@ -170,11 +170,13 @@ pub(super) fn plan(
     }
     settings.paused = spec.paused;
 
-    let mut earlier_groups = known.earlier_groups(object);
-    earlier_groups.retain(|it| *it != group && firsts.before(object, it, known).is_none());
+    let mut earlier = Earlier::of(object, known, &settings.topic, selected.as_ref());
+    earlier
+        .groups
+        .retain(|it| firsts.before(object, it, known).is_none());
     Ok(Wanted {
         group,
-        earlier_groups,
+        earlier,
         partitions,
         selected,
         settings,

@@ -4,10 +4,11 @@ use super::names::{self, Known};
 use super::status::{Group, Outcome, Progress};
 use crate::controller::objects::Key;
 use crate::crd::subscription::Subscription;
+use crate::owner::Owner;
 use crate::tenancy::prefixed;
 use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::selector::Selector;
-use pubsub_core::wire::admin::{GroupPartition, GroupStatus};
+use pubsub_core::wire::admin::{GroupPartition, GroupStatus, TopicDescription};
 use pubsub_core::wire::work::{WorkSettings, WorkStatus};
 use std::collections::BTreeSet;
 
@@ -16,7 +17,9 @@ use std::collections::BTreeSet;
 pub(super) struct Selected {
     pub(super) selector: Selector,
     /// The matching topics that `Topic` objects own.
-    topics: BTreeSet<String>,
+    pub(super) topics: BTreeSet<String>,
+    /// The namespace's other topics that a pattern matched under an earlier prefix.
+    pub(super) matched_before: BTreeSet<String>,
 }
 
 impl Selected {
@@ -41,8 +44,12 @@ impl Selected {
         // The operator is an administrator, so the brokers would not stop it.
         let namespace = Key::of(object).namespace;
         let mut topics = BTreeSet::new();
+        let mut matched_before = BTreeSet::new();
         for (owner, topic) in &known.owned {
             if selector.rank(&topic.name).is_none() {
+                if owner.namespace == namespace && was_matched(text, topic, known) {
+                    matched_before.insert(topic.name.clone());
+                }
                 continue;
             }
             if owner.namespace != namespace {
@@ -52,7 +59,11 @@ impl Selected {
             }
             topics.insert(topic.name.clone());
         }
-        Ok(Some(Self { selector, topics }))
+        Ok(Some(Self {
+            selector,
+            topics,
+            matched_before,
+        }))
     }
 
     /// Returns whether the group has stored the selector with the `wanted` settings, and has a queue
@@ -89,7 +100,9 @@ impl Selected {
         settings: &WorkSettings,
         group: Option<&GroupStatus>,
     ) -> Progress {
-        let matches = |topic: &str| self.selector.rank(topic).is_some();
+        let matches = |topic: &str| {
+            self.selector.rank(topic).is_some() || self.matched_before.contains(topic)
+        };
         let all = group.into_iter().flat_map(|group| &group.work);
         let queues: Vec<&WorkStatus> = all.filter(|work| matches(&work.topic)).collect();
         let sum =
@@ -106,6 +119,15 @@ impl Selected {
         warnings.extend(polled.iter().map(|place| {
             let topic = &place.topic;
             format!("topic {topic} is left out, because the group reads it as a consumer group")
+        }));
+        let outside = worked_on
+            .iter()
+            .filter(|topic| self.matched_before.contains(**topic));
+        warnings.extend(outside.map(|topic| {
+            format!(
+                "topic {topic} is older than the tenant's prefix, so no pattern selects it and its settings \
+                 stay as they are: add its Topic to the list by name"
+            )
         }));
 
         let named = settings.dead_letter_topic.clone();
@@ -129,6 +151,17 @@ impl Selected {
             skipped_dead_letters: sum(|work| work.skipped_dead_letters),
         }
     }
+}
+
+/// Returns whether a pattern in `spec.topic` matched a topic under the topic's earlier prefix.
+fn was_matched(items: &str, topic: &TopicDescription, known: &Known) -> bool {
+    let mut patterns = items.split(',').filter(|item| item.contains('*'));
+    let rank = |pattern: &str| {
+        let owner = Owner::read(topic.config.owner.as_ref()?)?;
+        let selector: Selector = prefixed(&owner.prefix, pattern).parse().ok()?;
+        selector.rank(&topic.name)
+    };
+    patterns.any(|pattern| !known.tenancy.has_tenant(&topic.name) && rank(pattern).is_some())
 }
 
 /// Returns the brokers' name for a Topic, or a pattern that stays inside the object's tenant.

@@ -3,6 +3,7 @@
 use super::tenants::{apply, delete, make_tenant, until};
 use super::{ask, described};
 use anyhow::{Context, ensure};
+use pubsub_core::selector::Selector;
 use pubsub_tests::apiserver::{ApiServer, Operator, Space, TOPIC_DEADLINE};
 use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::process::binary;
@@ -123,8 +124,32 @@ impl<'a> Release<'a> {
 
     async fn subscribe(&mut self, name: &str, spec: Value) {
         apply(self.team, "Subscription", name, spec.clone()).await;
-        until(self.team, &format!("pss/{name}"), "Ready").await;
+        let get = ["-n", &self.team.name, "get", "pss", name, "-o", "json"];
+        eventually("the spec is observed", TOPIC_DEADLINE, async || {
+            let object: Value = serde_json::from_str(&self.team.server.kubectl(&get).await?)?;
+            ensure!(object["status"]["observedGeneration"] == object["metadata"]["generation"]);
+            Ok(())
+        })
+        .await;
+        self.status(name).await;
         self.manifests.subscriptions.insert(name.to_owned(), spec);
+    }
+
+    async fn status(&self, subscription: &str) -> Value {
+        until(self.team, &format!("pss/{subscription}"), "Ready").await
+    }
+
+    /// Returns the status patch for each Subscription that warns that it needs one after a restore.
+    async fn groups_to_confirm(&self) -> BTreeMap<String, String> {
+        let mut patches = BTreeMap::new();
+        for name in self.manifests.subscriptions.keys() {
+            let status = self.status(name).await;
+            if status["warnings"].to_string().contains("after a restore") {
+                let kept = json!({"group": status["group"], "groupPrefix": status["groupPrefix"]});
+                patches.insert(name.clone(), json!({"status": kept}).to_string());
+            }
+        }
+        patches
     }
 
     /// Publishes three records. With a Subscription, finishes one job and gives up another.
@@ -139,7 +164,7 @@ impl<'a> Release<'a> {
             return;
         }
 
-        let group = until(self.team, &format!("pss/{name}"), "Ready").await["group"].take();
+        let group = self.status(name).await["group"].take();
         for verdict in ["done", "dead"] {
             let take = json!({"topic": topic, "group_id": group, "max_records": 1});
             let taken = ask(&self.cluster, "POST", "/take", &take).await;
@@ -184,7 +209,10 @@ impl<'a> Release<'a> {
             subscriptions,
         } = &self.manifests;
         let name = topics.keys().choose(random).unwrap().clone();
-        let is_subscribed = subscriptions.contains_key(&name);
+        let mut named = subscriptions
+            .values()
+            .flat_map(|spec| text(&spec["topic"]).split(','));
+        let is_subscribed = named.any(|topic| topic == name);
 
         match random.random_range(0..12) {
             0 if prefix.is_none() => self.set_prefix("team.").await,
@@ -195,8 +223,14 @@ impl<'a> Release<'a> {
             }
             4 | 5 => self.alter(&name, random).await,
             6 if !is_subscribed && topics.len() > 1 => self.abandon(&name).await,
-            7 | 8 if !is_subscribed => {
-                self.subscribe(&name, json!({"topic": name, "maxAttempts": step + 1}))
+            7 | 8 => {
+                let other = topics.keys().choose(random).unwrap();
+                let topic = match random.random_range(0..3) {
+                    0 if *other != name => format!("{name},{other}"),
+                    1 if prefix.is_some() => format!("{name},t*"),
+                    _ => name.clone(),
+                };
+                self.subscribe(&name, json!({"topic": topic, "maxAttempts": step + 1}))
                     .await
             }
             _ => self.work(&name, step).await,
@@ -206,7 +240,8 @@ impl<'a> Release<'a> {
     /// Returns what users see of the resources, topics and groups. Ids differ after a restore.
     async fn state(&self) -> anyhow::Result<BTreeMap<String, Value>> {
         let mut state = BTreeMap::new();
-        for topic in items(&self.get("/admin/topics").await["topics"]) {
+        let topics = self.get("/admin/topics").await["topics"].take();
+        for topic in items(&topics) {
             let name = text(&topic["name"]);
             let mut config = topic["config"].clone();
             config["owner"] = pick(&config["owner"], &["kind", "namespace", "name"]);
@@ -222,12 +257,21 @@ impl<'a> Release<'a> {
         }
 
         for name in self.manifests.subscriptions.keys() {
-            let status = until(self.team, &format!("pss/{name}"), "Ready").await;
+            let status = self.status(name).await;
             // Just after a restore, the status may name a group that went with its empty topic.
             let url = format!("{}/groups/{}", self.cluster.url(1), text(&status["group"]));
             let group = Http::new().get(&url).await?;
             ensure!(group.status == 200, "{url}: {}", group.text());
             let group = group.json();
+            let selector: Selector = text(&status["topicName"]).parse()?;
+            for topic in items(&topics).filter(|it| it["config"]["owner"]["kind"] == "Topic") {
+                let has_queue = items(&group["work"]).any(|it| it["topic"] == topic["name"]);
+                ensure!(
+                    has_queue || selector.rank(text(&topic["name"])).is_none(),
+                    "{group}"
+                );
+            }
+
             let progress =
                 items(&group["partitions"]).map(|it| pick(it, &["topic", "partition", "lag"]));
             let queues = items(&group["work"])
@@ -244,12 +288,20 @@ impl<'a> Release<'a> {
         Ok(state)
     }
 
-    /// Backs up, and restores into a new release as the manual says.
     async fn check_restore(self) {
+        self.restored().await.lose().await;
+    }
+
+    /// Backs up, restores into a new release as the manual says, and compares the two.
+    async fn restored(self) -> Self {
         let directory = TempDir::new().unwrap();
         let backup = directory.path().to_str().unwrap();
+        let expected = eventually("all queues exist", TOPIC_DEADLINE, async || {
+            self.state().await
+        })
+        .await;
         self.pubsub(&["backup", backup]).await;
-        let expected = self.state().await.unwrap();
+        let patches = self.groups_to_confirm().await;
 
         let restored = Self::install(self.team, self.lose().await).await;
         restored.pubsub(&["restore", backup]).await;
@@ -264,6 +316,17 @@ impl<'a> Release<'a> {
             },
         )
         .await;
+        for (name, patch) in patches {
+            let team = restored.team;
+            let line = format!(
+                "-n {} patch pss {name} --subresource=status --type=merge -p {patch}",
+                team.name
+            );
+            team.server
+                .kubectl(&Vec::from_iter(line.split(' ')))
+                .await
+                .unwrap();
+        }
         eventually("the release is as before", TOPIC_DEADLINE, async || {
             let found = restored.state().await?;
             for key in expected.keys().chain(found.keys()) {
@@ -273,7 +336,7 @@ impl<'a> Release<'a> {
             Ok(())
         })
         .await;
-        restored.lose().await;
+        restored
     }
 }
 
@@ -326,6 +389,7 @@ async fn a_release_is_restored_after_random_changes() {
         for step in 0..STEPS {
             release.change(step, random).await;
         }
+        assert!(release.groups_to_confirm().await.is_empty());
         release.check_restore().await;
     }
 }
@@ -338,7 +402,8 @@ async fn topics_and_groups_are_restored_under_their_names_from_before_a_prefix()
     for (name, next_prefix) in [("invoices", "old."), ("orders", "new.")] {
         let spec = json!({"retention": {"groups": ["idle"]}, "adoptionPolicy": "Never"});
         release.declare(name, spec).await;
-        release.subscribe(name, json!({"topic": name})).await;
+        let spec = json!({"topic": name, "deadLetterRetention": "24h"});
+        release.subscribe(name, spec).await;
         release.work(name, 0).await;
         release.set_prefix(next_prefix).await;
     }
@@ -453,4 +518,138 @@ async fn a_restore_gives_no_resource_the_records_of_another() {
     assert_eq!(release.topic("jobs").await["name"], "jobs");
     let told = team.event("invoices", "Restored").await;
     assert!(told.contains("restored topic bills"), "{told}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a control plane: make operator"]
+async fn a_subscription_that_moved_to_a_prefixed_topic_is_restored_with_its_group() {
+    let team = ApiServer::separate().await.namespace("team").await;
+    let mut release = Release::install(&team, Manifests::default()).await;
+    release.declare("before", json!({})).await;
+    release.subscribe("jobs", json!({"topic": "before"})).await;
+    release.set_prefix("team.").await;
+    release.declare("jobs", json!({"partitions": 1})).await;
+    let moved = json!({"topic": "jobs", "from": "latest"});
+    release.subscribe("jobs", moved).await;
+    release.work("jobs", 0).await;
+    let purge = "/admin/topics/team.jobs/purge";
+    ask(&release.cluster, "POST", purge, &json!({})).await;
+    release.work("jobs", 1).await;
+    assert!(release.groups_to_confirm().await.is_empty());
+
+    let release = release.restored().await;
+    assert_eq!(
+        release.get("/groups").await["groups"],
+        json!([{"group_id": "jobs"}])
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a control plane: make operator"]
+async fn an_administrator_confirms_a_group_whose_earlier_topics_are_gone() {
+    let team = ApiServer::separate().await.namespace("team").await;
+    let mut release = Release::install(&team, Manifests::default()).await;
+    release.declare("before", json!({})).await;
+    release.subscribe("jobs", json!({"topic": "before"})).await;
+    release.set_prefix("team.").await;
+    release.declare("jobs", json!({})).await;
+    release.abandon("before").await;
+    release
+        .pubsub(&["topic", "delete", "before", "--yes"])
+        .await;
+    release.subscribe("jobs", json!({"topic": "jobs"})).await;
+    release.work("jobs", 0).await;
+
+    assert_eq!(release.groups_to_confirm().await.len(), 1);
+    release.check_restore().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a control plane: make operator"]
+async fn a_tenant_does_not_get_an_outside_group_that_reads_its_topic() {
+    let team = ApiServer::separate().await.namespace("team").await;
+    let mut release = Release::install(&team, Manifests::default()).await;
+    release.declare("before", json!({})).await;
+    release.set_prefix("team.").await;
+    release.declare("jobs", json!({})).await;
+    let settings = json!({"topic": "team.jobs", "max_attempts": 9});
+    ask(&release.cluster, "PATCH", "/groups/audit", &settings).await;
+
+    release.subscribe("audit", json!({"topic": "jobs"})).await;
+
+    assert_eq!(release.status("audit").await["group"], "team.audit");
+    assert_eq!(
+        release.get("/groups/audit").await["work"][0]["max_attempts"],
+        9
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a control plane: make operator"]
+async fn a_pattern_keeps_its_backlog_and_its_group_from_before_a_prefix() {
+    let team = ApiServer::separate().await.namespace("team").await;
+    let mut release = Release::install(&team, Manifests::default()).await;
+    release.set_prefix("old.").await;
+    release.declare("jobs", json!({})).await;
+    release.subscribe("jobs", json!({"topic": "j*"})).await;
+    release.work("jobs", 0).await;
+    release.set_prefix("new.").await;
+
+    eventually("the last job is counted", TOPIC_DEADLINE, async || {
+        let status = release.status("jobs").await;
+        ensure!(
+            status["topicName"] == "new.j*" && status["unfinished"] == 1,
+            "{status}"
+        );
+        ensure!(status["warnings"].to_string().contains("topic old.jobs"));
+        Ok(())
+    })
+    .await;
+    assert!(release.groups_to_confirm().await.is_empty());
+    release.check_restore().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a control plane: make operator"]
+async fn a_retention_group_is_the_group_of_the_subscription_with_that_name() {
+    let team = ApiServer::separate().await.namespace("team").await;
+    let mut release = Release::install(&team, Manifests::default()).await;
+    let held = |group: &str| json!({"partitions": 1, "retention": {"groups": [group]}});
+    release.declare("jobs", json!({"partitions": 1})).await;
+    release.subscribe("jobs", json!({"topic": "jobs"})).await;
+    for name in ["bills", "mail"] {
+        release.declare(name, held(name)).await;
+    }
+    release.work("mail", 0).await;
+    let commit = json!({"topic": "mail", "partition": 0, "group_id": "mail", "offset": 0});
+    ask(&release.cluster, "POST", "/commit", &commit).await;
+    eventually("the finished record is gone", TOPIC_DEADLINE, async || {
+        ensure!(items(&release.state().await?["mail/0"]).count() == 2);
+        Ok(())
+    })
+    .await;
+    release.set_prefix("team.").await;
+
+    release.declare("jobs", held("jobs")).await;
+    for name in ["bills", "mail"] {
+        release.subscribe(name, json!({"topic": name})).await;
+    }
+
+    for (name, groups) in [
+        ("jobs", json!(["jobs"])),
+        ("bills", json!(["team.bills"])),
+        ("mail", json!(["mail", "team.mail"])),
+    ] {
+        eventually(
+            "the topic waits for its readers",
+            TOPIC_DEADLINE,
+            async || {
+                let found = release.topic(name).await["config"]["retention_groups"].take();
+                ensure!(found == groups, "{name}: {found}");
+                Ok(())
+            },
+        )
+        .await;
+    }
+    release.check_restore().await;
 }
