@@ -110,6 +110,7 @@ pub(crate) fn cut_off() -> Context {
         config: Arc::new(Config::try_from(*arguments).expect("a configuration")),
         topic_is_ready: Notify::new(),
         tenancy: watch::Sender::new(Some(Arc::default())),
+        subscribers: watch::Sender::new(None),
         cluster_id: watch::Sender::new(None),
     }
 }
@@ -204,6 +205,7 @@ pub(crate) fn claim_of(me: Owner) -> Claim {
     Claim {
         prefix: String::new(),
         foreign_group: None,
+        retention_groups: None,
         me,
         rival: None,
         foreign_rival: None,

@@ -97,12 +97,6 @@ impl Owner {
         })
     }
 
-    /// Returns the prefixes that the topic's groups may have from before the current tenant.
-    pub(crate) fn earlier_prefixes(&self) -> impl Iterator<Item = &str> {
-        let own = Some(self.prefix.as_str()).filter(|prefix| !prefix.is_empty());
-        own.into_iter().chain([""])
-    }
-
     /// Returns whether `pubsub restore` has marked a topic for this object.
     pub(crate) fn is_restored_as(&self, topic: &TopicDescription) -> bool {
         topic.config.owner.as_ref().and_then(restored_for) == Some(&self.uid)

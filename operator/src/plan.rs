@@ -12,6 +12,7 @@ pub mod namespaces;
 use crate::crd::{AdoptionPolicy, Encryption, TopicSpec};
 use crate::owner::{Assignment, Owner};
 use desired::{Desired, Difference};
+use pubsub_core::ids::GroupId;
 use pubsub_core::wire::admin::{
     BrokerDescription, BrokerStanding, TopicCreation, TopicDescription, TopicPatch,
 };
@@ -100,6 +101,9 @@ pub struct Claim {
     pub prefix: String,
     /// A group in `retention.groups` that belongs to another tenant.
     pub foreign_group: Option<String>,
+    /// The groups that `retention.groups` means, if the topic exists. Some may be older than
+    /// `prefix`.
+    pub retention_groups: Option<BTreeSet<GroupId>>,
 }
 
 /// Why the operator refuses a `Topic` object. This becomes the reason of the object's `Accepted`
@@ -223,8 +227,8 @@ pub fn plan(spec: &TopicSpec, name: &str, claim: &Claim, observed: &Observed) ->
         return refuse(objection, message);
     }
 
-    if let Some(topic) = observed.topic.as_ref().filter(|_| !claim.has_own_prefix) {
-        desired.keep_earlier_groups(&spec.retention.groups, claim, topic);
+    if let Some(groups) = &claim.retention_groups {
+        desired.retention_groups.clone_from(groups);
     }
 
     let planner = Planner {

@@ -9,8 +9,10 @@ mod definition;
 mod departure;
 pub(crate) mod kubernetes;
 mod naming;
+mod retention;
 
 pub(crate) use kubernetes::apply_status;
+pub use retention::Subscribers;
 
 use crate::brokers::Brokers;
 use crate::config::Config;
@@ -55,6 +57,8 @@ pub struct Context {
     pub topic_is_ready: Notify,
     /// The tenants; `None` until they have been listed.
     pub tenancy: watch::Sender<Option<Arc<Tenancy>>>,
+    /// The groups of the Subscriptions; `None` until they have been listed.
+    pub subscribers: watch::Sender<Option<Arc<Subscribers>>>,
     /// The id of the cluster whose brokers the operator manages. `None` if the operator does not
     /// manage brokers, or has not reached them yet.
     pub cluster_id: watch::Sender<Option<String>>,
@@ -337,8 +341,13 @@ impl Pass<'_> {
             .iter()
             .map(|name| crate::tenancy::prefixed(prefix, name))
             .find(|group| tenancy.is_foreign_group(namespace, group));
+        let retention_groups = match &observed.topic {
+            Some(topic) => Some(self.retention_groups(topic).await),
+            None => None,
+        };
 
         Ok(Claim {
+            retention_groups,
             prefix: prefix.to_owned(),
             foreign_group,
             me: self.me.clone(),

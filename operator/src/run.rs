@@ -87,6 +87,7 @@ pub(crate) async fn run(config: Config, stop: CancellationToken) -> anyhow::Resu
         config: Arc::clone(&config),
         topic_is_ready: Notify::new(),
         tenancy: watch::Sender::new(None),
+        subscribers: watch::Sender::new(None),
         cluster_id: watch::Sender::new(None),
     });
     while !stop.is_cancelled() {

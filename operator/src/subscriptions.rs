@@ -21,8 +21,8 @@ use crate::controller::objects::Key;
 use crate::controller::watch::{Seen, Watch};
 use crate::crd::subscription::{Subscription, SubscriptionStatus};
 use crate::queue::{jittered, next_poll};
-use crate::reconcile::Context;
 use crate::reconcile::kubernetes::apply_status_if_unchanged;
+use crate::reconcile::{Context, Subscribers};
 use crate::tenancy::{NOT_A_TENANT, Tenancy};
 use futures::StreamExt;
 use jiff::Timestamp;
@@ -101,6 +101,7 @@ impl Subscriptions {
                 Ok(()) = tenancy.changed() => true,
                 () = tokio::time::sleep_until(next), if self.listed => {
                     failures = if self.reconcile_all().await { 0 } else { failures + 1 };
+                    self.share_groups();
                     let resync = self.context.config.resync;
                     let usual = if failures == 0 { resync } else { AGAIN.ceiling(failures - 1).min(resync) };
                     let now = Instant::now();
@@ -116,6 +117,11 @@ impl Subscriptions {
                 next = next.min(Instant::now() + TOGETHER);
             }
         }
+    }
+
+    fn share_groups(&self) {
+        let all = Subscribers::of(self.entries.values().map(|entry| entry.object.as_ref()));
+        self.context.subscribers.send_replace(Some(Arc::new(all)));
     }
 
     /// Records a watch event in the cache, and returns whether the event requires a reconciliation.

@@ -1,7 +1,6 @@
 //! Converts a spec to the brokers' topic settings, and finds the settings in which a topic differs
 //! from the spec.
 
-use super::Claim;
 use crate::crd::{self, ByteSize, CleanupPolicy, TopicSpec};
 use crate::tenancy::prefixed;
 use pubsub_core::amount;
@@ -204,31 +203,6 @@ impl Desired {
     /// Returns the minimum number of in-sync replicas for a topic with this replication factor.
     fn min_isr(&self, replication_factor: u32) -> u32 {
         self.min_isr.unwrap_or(min_isr_default(replication_factor))
-    }
-
-    /// Keeps the retention groups of a topic from before the current tenant. Their consumers keep
-    /// their names too, so a group with the new prefix would know nothing of their progress.
-    pub(super) fn keep_earlier_groups(
-        &mut self,
-        names: &[String],
-        claim: &Claim,
-        topic: &TopicDescription,
-    ) {
-        let existing = topic.config.retention_groups();
-        let find = |name: String| existing.iter().find(|group| group.as_str() == name);
-        for name in names {
-            let mut prefixes = claim.me.earlier_prefixes();
-            let Some(earlier) = prefixes.find_map(|prefix| find(prefixed(prefix, name))) else {
-                continue;
-            };
-            let current = prefixed(&claim.prefix, name);
-            let is_declared_too = current != *name && names.contains(&current);
-            if !is_declared_too {
-                self.retention_groups
-                    .retain(|group| group.as_str() != current || existing.contains(group));
-            }
-            self.retention_groups.insert(earlier.clone());
-        }
     }
 
     fn kafka_patch(&self, is_wanted: impl Fn(&str) -> bool) -> BTreeMap<String, Option<String>> {
