@@ -445,6 +445,7 @@ impl Groups {
     ) -> Result<(), GroupError> {
         let consumers = self.consumer_activity(&group, topic);
         let id = QueueId { group, topic };
+        let change = self.keeping_backlog(&id, change);
 
         // A consumer group cannot be paused, and a rejected request must store no defaults.
         let is_consumer_group = self.work.is_consumer_group(&id, consumers, &self.positions);

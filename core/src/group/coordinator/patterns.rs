@@ -193,6 +193,7 @@ impl Groups {
                 begin,
                 ..change.clone()
             };
+            let own = self.keeping_backlog(&id, own);
             self.apply_defaults(&id, &name, &destinations);
             self.work
                 .configure(&id, own, consumers, &mut self.positions, &mut self.next)?;
@@ -203,6 +204,24 @@ impl Groups {
             .configure_deleted(group, is_selected, &change, &mut self.next);
         self.work.reselect(group, &mut self.next);
         Ok(Outcome::Configured(left_out))
+    }
+
+    /// Makes `latest` skip nothing in a topic whose records are all newer than an earlier `latest`
+    /// of the group (W6). Until a worker has come, no committed offset protects those records.
+    pub(super) fn keeping_backlog(
+        &self,
+        id: &QueueId,
+        mut change: SettingsChange,
+    ) -> SettingsChange {
+        if let Some(Begin::Ends(ends)) = &mut change.begin
+            && let Some(entry) = self.work.entry(id.topic)
+            && self
+                .selectors
+                .is_later_match(&id.group, id.topic, entry.name.as_str())
+        {
+            ends.fill(0);
+        }
+        change
     }
 
     /// Gives a queue its group's default settings, before a request that names only its topic.

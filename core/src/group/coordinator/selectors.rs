@@ -1,13 +1,14 @@
 //! The selectors that groups and consumers have stored.
 
 use crate::group::Reader;
+use crate::group::kafka::share::is_configuration;
 use crate::group::positions::Positions;
 use crate::group::records::{self, Record};
 use crate::group::selectors::{
     MANAGED_SELECTORS_MAX, Matches, READER_SELECTORS_MAX, RESERVED_PER_PRINCIPAL, SELECTORS_MAX,
 };
-use crate::group::work::SettingsChange;
-use crate::ids::GroupId;
+use crate::group::work::{Begin, SettingsChange};
+use crate::ids::{GroupId, TopicId};
 use crate::selector::Selector;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -157,6 +158,18 @@ impl Selectors {
         let own = self.of(&Reader::Group(group.clone())).into_iter();
         own.map(|(selector, defaults)| (selector.clone(), defaults.clone()))
             .collect()
+    }
+
+    /// Returns whether a topic began to match after the group had stored a selector with `latest`.
+    /// A share group's configuration does not count, because it selects no topics.
+    pub(super) fn is_later_match(&self, group: &GroupId, topic: TopicId, name: &str) -> bool {
+        let own = self.by_reader.get(&Reader::Group(group.clone()));
+        own.into_iter().flatten().any(|(selector, stored)| {
+            matches!(stored.defaults.begin, Some(Begin::Ends(_)))
+                && !is_configuration(selector, &stored.defaults)
+                && selector.rank(name).is_some()
+                && !stored.first.contains_key(&topic)
+        })
     }
 
     pub(super) fn has_group(&self, group: &GroupId) -> bool {

@@ -237,3 +237,19 @@ async fn the_command_of_a_worker_gets_each_jobs_topic_in_the_order_of_priority()
     let topics: Vec<&str> = printed.lines().collect();
     assert_eq!(topics.join(","), site.full("urgent,urgent,bulk.a"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_selector_with_latest_keeps_the_backlog_of_a_later_topic() {
+    let cluster = CLUSTER.get().await;
+    for edited in ["urgent,bulk.*", "bulk.later"] {
+        let site = Site::new(&cluster);
+        site.create("urgent", &["skipped"]).await;
+        site.set("bulk.*", json!({"from": "latest"})).await;
+        site.create("bulk.later", &["first"]).await;
+
+        site.set(edited, json!({"from": "latest"})).await;
+        site.publish("bulk.later", "second").await;
+
+        assert_eq!(site.process(edited).await, "first", "W6: {edited}");
+    }
+}
