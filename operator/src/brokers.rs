@@ -11,8 +11,6 @@
 
 pub mod work;
 
-pub(crate) use work::has_started;
-
 use crate::crd::GroupsStatus;
 use crate::owner::Owner;
 use crate::plan::{Observed, Refusals};

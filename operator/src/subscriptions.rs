@@ -32,6 +32,7 @@ use plan::{Firsts, Wanted};
 use pubsub_client::retry::RetryPolicy;
 use pubsub_client::transport::CallError;
 use pubsub_core::wire::admin::GroupStatus;
+use pubsub_core::wire::work::{BeginAt, WorkSettings};
 use status::Outcome;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -294,39 +295,50 @@ async fn reconcile_one(
     (key, entry, settled)
 }
 
-/// Returns an object to its group from before the current prefix, if it had one. Returns the state
-/// of the chosen group.
+/// Returns an object to its group from before the current prefix, if it had one. Returns the states
+/// of the chosen group and of its namesakes.
 async fn settle_group(
     brokers: &Brokers,
     wanted: &mut Wanted,
-) -> Result<Option<GroupStatus>, CallError> {
+) -> Result<(Option<GroupStatus>, Vec<GroupStatus>), CallError> {
     let earlier = &wanted.earlier;
-    let current = brokers.group(&wanted.group.name).await?;
-    if current.as_ref().is_some_and(|it| earlier.is_at_work(it)) {
-        return Ok(current);
-    }
+    let topics = &wanted.settings.topic;
+    let mut current = brokers.group(&wanted.group.name).await?;
+    let mut namesakes = Vec::new();
 
-    let name = wanted.group.name.clone();
-    for other in earlier.groups.iter().filter(|it| it.name != name) {
-        let found = brokers.group(&other.name).await?;
-        let Some(found) = found.filter(|it| earlier.prefers(it, current.as_ref())) else {
+    for other in earlier.namesakes(&wanted.group) {
+        let Some(found) = brokers.group(&other.name).await? else {
             continue;
         };
-
-        if current.is_some_and(|it| earlier.is_disposable(&it, &wanted.settings.topic))
-            && let Err(error) = brokers.delete_group(&name).await
-        {
-            warn!(group = name, %error, "unused group was not deleted");
+        if !earlier.prefers(&found, current.as_ref()) {
+            namesakes.push(found);
+            continue;
         }
-        wanted.group = other.clone();
-        return Ok(Some(found));
+
+        // A restore may still be filling other topics. Once the selector is stored without them,
+        // they count as later matches, in which `latest` skips nothing.
+        if wanted.selected.is_some() && wanted.settings.from == Some(BeginAt::Latest) {
+            let mut start = WorkSettings::new(topics.clone());
+            start.from = wanted.settings.from;
+            start.defaults_only = true;
+            brokers.configure(&other.name, &start).await?;
+        }
+
+        wanted.group = other;
+        if let Some(left) = current.replace(found) {
+            let is_deleted = earlier.is_disposable(&left, topics)
+                && brokers.delete_group(&left.group_id).await.is_ok();
+            if !is_deleted {
+                namesakes.push(left);
+            }
+        }
     }
-    Ok(current)
+    Ok((current, namesakes))
 }
 
 /// Applies the declared settings to a group if they differ, and returns the group's progress.
 async fn bring(brokers: &Brokers, mut wanted: Wanted) -> Result<Outcome, CallError> {
-    let mut group = settle_group(brokers, &mut wanted).await?;
+    let (mut group, namesakes) = settle_group(brokers, &mut wanted).await?;
     if let Some(selected) = &wanted.selected {
         let settings = &wanted.settings;
         if !selected.is_met_by(settings, group.as_ref()) {
@@ -341,7 +353,7 @@ async fn bring(brokers: &Brokers, mut wanted: Wanted) -> Result<Outcome, CallErr
         let mut progress = selected.progress(&wanted.group, settings, group.as_ref());
         progress
             .warnings
-            .extend(group.and_then(|it| wanted.earlier.warning(&it)));
+            .extend(wanted.earlier.warnings(group.as_ref(), &namesakes));
         return Ok(Outcome::Taking(progress));
     }
 
@@ -365,7 +377,7 @@ async fn bring(brokers: &Brokers, mut wanted: Wanted) -> Result<Outcome, CallErr
         }
     };
     work.warnings
-        .extend(group.as_ref().and_then(|it| wanted.earlier.warning(it)));
+        .extend(wanted.earlier.warnings(group.as_ref(), &namesakes));
     let ends = if wanted.needs_ends(group.as_ref()) {
         Some(brokers.ends(&wanted.settings.topic).await?)
     } else {

@@ -7,15 +7,6 @@ use pubsub_core::wire::admin::{GroupStatus, TopicDescription};
 use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::work::{WorkSettings, WorkStatus};
 
-/// Returns whether a group has members, or has workers or progress on a topic that `counts`.
-pub(crate) fn has_started(group: &GroupStatus, counts: impl Fn(&str) -> bool) -> bool {
-    let mut places = group.partitions.iter().filter(|place| counts(&place.topic));
-    let mut queues = group.work.iter().filter(|work| counts(&work.topic));
-    !group.members.is_empty()
-        || places.any(|place| place.committed >= 0)
-        || queues.any(|work| work.waiting_workers + work.out + work.retries > 0)
-}
-
 impl Brokers {
     /// Returns all topics.
     ///

@@ -2,10 +2,9 @@
 //!
 //! A group keeps its name when its namespace gets another prefix, so one declared name can stand
 //! for several groups. It means the group of the Subscription with that name, and otherwise the one
-//! that the topic already waits for. A group that has started to read is never replaced.
+//! that the topic already waits for. A group that uses the topic is never replaced.
 
 use super::Pass;
-use crate::brokers::has_started;
 use crate::crd::subscription::Subscription;
 use crate::tenancy::prefixed;
 use pubsub_core::ids::GroupId;
@@ -88,7 +87,7 @@ impl Pass<'_> {
 
         let is_subscribed = !meant.is_empty();
         for group in held {
-            if !is_subscribed || self.may_have_started(&group).await {
+            if !is_subscribed || self.may_use_topic(&group).await {
                 meant.insert(group);
             }
         }
@@ -106,9 +105,14 @@ impl Pass<'_> {
         meant
     }
 
-    async fn may_have_started(&self, group: &str) -> bool {
+    async fn may_use_topic(&self, group: &str) -> bool {
         match self.context.brokers.group(group).await {
-            Ok(found) => found.is_some_and(|it| has_started(&it, |topic| topic == self.name)),
+            Ok(Some(found)) => {
+                !found.members.is_empty()
+                    || found.work.iter().any(|work| work.topic == self.name)
+                    || found.partitions.iter().any(|it| it.topic == self.name)
+            }
+            Ok(None) => false,
             Err(_) => true,
         }
     }

@@ -7,11 +7,10 @@
 use super::names::{self, Known};
 use super::selected::Selected;
 use super::status::Group;
-use crate::brokers::has_started;
 use crate::controller::objects::Key;
 use crate::crd::subscription::Subscription;
 use crate::owner::{Assignment, Owner};
-use crate::tenancy::{Standing, Tenancy, prefixed};
+use crate::tenancy::{Standing, Tenancy};
 use pubsub_core::wire::admin::{GroupStatus, TopicDescription};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -51,11 +50,9 @@ impl History {
 pub(super) struct Earlier {
     pub(super) groups: Vec<Group>,
     /// The group that a new object would get. `None` if the object can have no other.
-    new_group: Option<String>,
-    /// The topics on which the operator gives the group a queue.
-    configured: BTreeSet<String>,
-    /// The topics that a pattern matched under an earlier prefix.
-    matched_before: BTreeSet<String>,
+    new_group: Option<Group>,
+    /// The topics that the object selects, or selected under an earlier prefix.
+    topics: BTreeSet<String>,
     history: Arc<History>,
 }
 
@@ -82,57 +79,67 @@ impl Earlier {
             .map(|prefix| names::group_with(prefix, object))
             .filter(|group| !tenancy.is_foreign_group(&namespace, &group.name))
             .collect();
-        let (configured, matched_before) = match selected {
-            Some(selected) => (selected.topics.clone(), selected.matched_before.clone()),
-            None => ([topic.to_owned()].into(), BTreeSet::new()),
+        let topics = match selected {
+            Some(selected) => &selected.topics | &selected.matched_before,
+            None => [topic.to_owned()].into(),
         };
         Self {
             groups,
-            new_group: Some(prefixed(tenancy.prefix(&namespace), object.group())),
-            configured,
-            matched_before,
+            new_group: Some(names::group_with(tenancy.prefix(&namespace), object)),
+            topics,
             history,
         }
     }
 
-    fn selects(&self, topic: &str) -> bool {
-        self.configured.contains(topic) || self.matched_before.contains(topic)
+    /// Returns the groups other than `own` that the object's declared name can mean.
+    pub(super) fn namesakes(&self, own: &Group) -> Vec<Group> {
+        let mut seen = BTreeSet::from([&own.name]);
+        let all = self.groups.iter().chain(&self.new_group);
+        all.filter(|it| seen.insert(&it.name)).cloned().collect()
     }
 
-    /// A restore creates each queue after its progress. Until it has created all, the object's
-    /// settings could make the group skip restored records.
-    fn has_queues(&self, group: &GroupStatus) -> bool {
-        let queues: BTreeSet<&String> = group.work.iter().map(|work| &work.topic).collect();
-        self.configured.iter().all(|topic| queues.contains(topic))
-            && queues.iter().any(|topic| self.selects(topic))
+    fn has_queue(&self, group: &GroupStatus) -> bool {
+        group.work.iter().any(|it| self.topics.contains(&it.topic))
     }
 
     fn can_continue(&self, group: &GroupStatus) -> bool {
         let mut queues = group.work.iter();
         self.groups.iter().any(|it| it.name == group.group_id)
-            && self.has_queues(group)
+            && self.has_queue(group)
             && queues.any(|work| self.history.topics.contains(&work.topic))
     }
 
     fn is_earlier(&self, group: &GroupStatus) -> bool {
         self.new_group
             .as_ref()
-            .is_some_and(|new| *new != group.group_id)
+            .is_some_and(|new| new.name != group.group_id)
     }
 
-    /// Returns whether the group has all of the object's queues, and has started on one.
-    pub(super) fn is_at_work(&self, group: &GroupStatus) -> bool {
-        self.has_queues(group) && has_started(group, |topic| self.selects(topic))
+    /// Returns whether a group has workers or progress on one of the object's topics.
+    fn is_at_work(&self, group: &GroupStatus) -> bool {
+        let mut places = group
+            .partitions
+            .iter()
+            .filter(|it| self.topics.contains(&it.topic));
+        let mut queues = group
+            .work
+            .iter()
+            .filter(|it| self.topics.contains(&it.topic));
+        places.any(|place| place.committed >= 0)
+            || queues.any(|work| work.waiting_workers + work.out + work.retries > 0)
     }
 
-    /// Returns whether the object leaves `current`, which is not at work, for `other`.
+    /// Returns whether the object leaves its `current` group for `other`.
     pub(super) fn prefers(&self, other: &GroupStatus, current: Option<&GroupStatus>) -> bool {
-        let has_returned = current.is_some_and(|it| self.is_earlier(it) && self.has_queues(it));
-        self.can_continue(other) && (self.is_at_work(other) || !has_returned)
+        let stays = |current: &GroupStatus| {
+            let has_returned = self.is_earlier(current) && self.has_queue(current);
+            self.is_at_work(current) || (has_returned && !self.is_at_work(other))
+        };
+        self.can_continue(other) && !current.is_some_and(stays)
     }
 
-    /// Returns whether a group holds nothing but the settings of the object, which selects `topics`.
-    pub(super) fn is_disposable(&self, group: &GroupStatus, topics: &str) -> bool {
+    /// Returns whether a group that the object leaves holds nothing but the object's settings.
+    pub(super) fn is_disposable(&self, group: &GroupStatus, selector: &str) -> bool {
         let queues = group.work.iter().map(|work| &work.topic);
         let mut used = queues.chain(group.partitions.iter().map(|place| &place.topic));
         let selectors = group.selectors.iter();
@@ -140,19 +147,37 @@ impl Earlier {
             .flat_map(|stored| stored.topics.items())
             .filter(|item| item.contains('*'));
 
-        !has_started(group, |_| true)
-            && used.all(|topic| self.selects(topic))
-            && patterns.all(|pattern| topics.split(',').any(|own| own == pattern))
+        !self.is_earlier(group)
+            && group.members.is_empty()
+            && used.all(|topic| self.topics.contains(topic))
+            && patterns.all(|pattern| selector.split(',').any(|own| own == pattern))
     }
 
-    /// Returns a warning if only the status links the object to its group.
-    pub(super) fn warning(&self, group: &GroupStatus) -> Option<String> {
-        (self.is_earlier(group) && !self.can_continue(group)).then(|| {
-            format!(
+    /// Warns of the jobs that `namesakes` have on the object's topics, and if only the status links
+    /// the object to its `own` group.
+    pub(super) fn warnings(
+        &self,
+        own: Option<&GroupStatus>,
+        namesakes: &[GroupStatus],
+    ) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if let Some(own) = own.filter(|it| self.is_earlier(it) && !self.can_continue(it)) {
+            warnings.push(format!(
                 "only this status shows that group {} belongs to this namespace: keep a copy of group and \
                  groupPrefix, so that an administrator can set them again after a restore",
-                group.group_id
-            )
-        })
+                own.group_id
+            ));
+        }
+
+        for other in namesakes {
+            if self.can_continue(other) || (!self.is_earlier(other) && self.has_queue(other)) {
+                warnings.push(format!(
+                    "group {} has a queue here too, whose jobs are not counted, and for which \
+                     retention.groups may wait: finish them, or delete that group if nobody uses it",
+                    other.group_id
+                ));
+            }
+        }
+        warnings
     }
 }
