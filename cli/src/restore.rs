@@ -582,7 +582,7 @@ impl<'a> Restore<'a> {
             // partitions are still being restored.
             state::import_delayed(&backup, origin, topic).await?;
             if owned {
-                Ok(())
+                topics::add_retention_groups(&admin, topic).await
             } else {
                 topics::bound(&admin, topic, namespaces.owner_of(topic)).await
             }

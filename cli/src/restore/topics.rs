@@ -183,3 +183,30 @@ pub(super) async fn bound(
     }
     Ok(())
 }
+
+/// Makes an owned topic that waits for groups also wait for its saved ones. A declared name may have
+/// meant a group from before the tenant's prefix. The operator removes the others again.
+pub(super) async fn add_retention_groups(admin: &Admin, saved: &SavedTopic) -> Result<(), Failure> {
+    let before = saved.config.retention_groups();
+    if before.is_empty() {
+        return Ok(());
+    }
+    let declared = admin.topic(&saved.name).await?.config.retention_groups();
+    if declared.is_empty() || before.is_subset(&declared) {
+        return Ok(());
+    }
+
+    let change = TopicPatch::default().with_retention_groups(Some(&declared | &before));
+    match admin
+        .patch_topic(&saved.name, &change, &Guard::default())
+        .await
+    {
+        Ok(_) => {}
+        Err(error @ CallError::Refused { .. }) => say(&format!(
+            "[WARN] topic {} does not wait for all retention groups of the backup: {error}",
+            saved.name
+        )),
+        Err(error) => return Err(error.into()),
+    }
+    Ok(())
+}
