@@ -315,15 +315,7 @@ async fn settle_group(
             continue;
         }
 
-        // A restore may still be filling other topics. Once the selector is stored without them,
-        // they count as later matches, in which `latest` skips nothing.
-        if wanted.selected.is_some() && wanted.settings.from == Some(BeginAt::Latest) {
-            let mut start = WorkSettings::new(topics.clone());
-            start.from = wanted.settings.from;
-            start.defaults_only = true;
-            brokers.configure(&other.name, &start).await?;
-        }
-
+        wanted.is_renamed = true;
         wanted.group = other;
         if let Some(left) = current.replace(found) {
             let is_deleted = earlier.is_disposable(&left, topics)
@@ -342,6 +334,14 @@ async fn bring(brokers: &Brokers, mut wanted: Wanted) -> Result<Outcome, CallErr
     if let Some(selected) = &wanted.selected {
         let settings = &wanted.settings;
         if !selected.is_met_by(settings, group.as_ref()) {
+            // The topics may have restored records, or be getting them. Once the selector is stored
+            // without them, they count as later matches, in which `latest` skips nothing.
+            if wanted.is_renamed && settings.from == Some(BeginAt::Latest) {
+                let mut start = WorkSettings::new(settings.topic.clone());
+                start.from = settings.from;
+                start.defaults_only = true;
+                brokers.configure(&wanted.group.name, &start).await?;
+            }
             brokers.configure(&wanted.group.name, settings).await?;
             info!(
                 group = wanted.group.name,

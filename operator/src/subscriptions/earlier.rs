@@ -173,7 +173,7 @@ impl Earlier {
             if self.can_continue(other) || (!self.is_earlier(other) && self.has_queue(other)) {
                 warnings.push(format!(
                     "group {} has a queue here too, whose jobs are not counted, and for which \
-                     retention.groups may wait: finish them, or delete that group if nobody uses it",
+                     retention.groups may wait: delete that group only if nobody needs its jobs",
                     other.group_id
                 ));
             }

@@ -26,6 +26,9 @@ use std::collections::BTreeMap;
 pub(super) struct Wanted {
     pub(super) group: Group,
     pub(super) earlier: Earlier,
+    /// Whether the object's group or topics have other names on the brokers than before, although
+    /// its spec is the same.
+    pub(super) is_renamed: bool,
     /// All work queue settings of the group for the topic. A setting that the spec omits is reset
     /// to its default. The exception is `paused`, which stays unchanged if the spec omits it.
     pub(super) settings: WorkSettings,
@@ -174,7 +177,14 @@ pub(super) fn plan(
     earlier
         .groups
         .retain(|it| firsts.before(object, it, known).is_none());
+    let is_renamed = object.status.as_ref().is_some_and(|status| {
+        status.observed_generation == object.metadata.generation
+            && status.group_prefix.is_some()
+            && !earlier.groups.is_empty()
+            && status.topic_name.as_ref() != Some(&settings.topic)
+    });
     Ok(Wanted {
+        is_renamed,
         group,
         earlier,
         partitions,

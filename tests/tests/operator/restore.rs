@@ -166,6 +166,16 @@ impl<'a> Release<'a> {
         topic
     }
 
+    /// Waits until a topic has these retention groups.
+    async fn waiting_for(&self, name: &str, groups: Value) {
+        eventually("the groups are set", TOPIC_DEADLINE, async || {
+            let found = self.topic(name).await["config"]["retention_groups"].take();
+            ensure!(found == groups, "{name}: {found}");
+            Ok(())
+        })
+        .await;
+    }
+
     /// Waits until a Subscription has these topics, and returns its status.
     async fn selecting(&self, subscription: &str, topics: &str) -> Value {
         eventually("the topics are selected", TOPIC_DEADLINE, async || {

@@ -248,16 +248,7 @@ async fn a_retention_group_is_the_group_of_the_subscription_with_that_name() {
         ("bills", json!(["team.bills"])),
         ("mail", json!(["mail", "team.mail"])),
     ] {
-        eventually(
-            "the topic waits for its readers",
-            TOPIC_DEADLINE,
-            async || {
-                let found = release.topic(name).await["config"]["retention_groups"].take();
-                ensure!(found == groups, "{name}: {found}");
-                Ok(())
-            },
-        )
-        .await;
+        release.waiting_for(name, groups).await;
     }
     release.check_restore().await;
 }
@@ -266,7 +257,7 @@ async fn a_retention_group_is_the_group_of_the_subscription_with_that_name() {
 /// in each of the topics `a` and `b`.
 async fn with_backlog(team: &Space) -> Release<'_> {
     let mut release = Release::install(team, Manifests::default()).await;
-    for name in ["a", "b"] {
+    for name in ["a", "b", "unread"] {
         release
             .declare(name, json!({"retention": {"groups": ["mail"]}}))
             .await;
@@ -274,7 +265,7 @@ async fn with_backlog(team: &Space) -> Release<'_> {
     release
         .subscribe("mail", json!({"topic": "a,b", "from": "latest"}))
         .await;
-    for name in ["a", "b"] {
+    for name in ["a", "b", "unread"] {
         release.publish(name, 0).await;
     }
     release.set_prefix("team.").await;
@@ -340,10 +331,56 @@ async fn a_topic_keeps_the_backlog_of_a_group_that_no_subscription_continues() {
 
     let warnings = release.status("mail").await["warnings"].to_string();
     assert!(warnings.contains("group mail has a queue"), "{warnings}");
-    eventually("the topic waits for both", TOPIC_DEADLINE, async || {
-        let found = release.topic("a").await["config"]["retention_groups"].take();
-        ensure!(found == json!(["mail", "team.mail"]), "{found}");
-        Ok(())
-    })
-    .await;
+    release.waiting_for("a", json!(["mail", "team.mail"])).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a control plane: make operator"]
+async fn latest_skips_nothing_if_a_topic_without_the_group_is_restored_first() {
+    let team = ApiServer::separate().await.namespace("team").await;
+    let mut release = with_backlog(&team).await;
+    let directory = TempDir::new().unwrap();
+    let backup = directory.path().to_str().unwrap();
+    release.pubsub(&["backup", backup]).await;
+    release
+        .subscribe("mail", json!({"topic": "a,unread", "from": "latest"}))
+        .await;
+
+    let release = Release::install(&team, release.lose().await).await;
+    release
+        .pubsub(&["restore", backup, "--topic", "unread"])
+        .await;
+    release.selecting("mail", "team.a,unread").await;
+    release.pubsub(&["restore", backup]).await;
+
+    let status = release.selecting("mail", "a,unread").await;
+    assert_eq!(pick(&status, &["group", "unfinished"]), json!(["mail", 6]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a control plane: make operator"]
+async fn a_restored_topic_waits_for_its_earlier_group_without_a_subscription() {
+    let team = ApiServer::separate().await.namespace("team").await;
+    let mut release = with_backlog(&team).await;
+    let mut spec = json!({"retention": {"groups": ["mail"]}});
+    release.declare("c", spec.clone()).await;
+    release.subscribe("mail", json!({"topic": "c"})).await;
+    release.waiting_for("c", json!(["mail"])).await;
+    let directory = TempDir::new().unwrap();
+    let backup = directory.path().to_str().unwrap();
+    release
+        .pubsub(&["backup", backup, "--topic", "team.c"])
+        .await;
+    release.manifests.subscriptions.clear();
+
+    let mut release = Release::install(&team, release.lose().await).await;
+    release.pubsub(&["restore", backup]).await;
+    release
+        .subscribe("mail", json!({"topic": "c", "from": "latest"}))
+        .await;
+
+    // The operator has seen the restored groups by the time that it applies a new spec.
+    spec["dedupWindow"] = json!("1m");
+    release.declare("c", spec).await;
+    release.waiting_for("c", json!(["mail", "team.mail"])).await;
 }
