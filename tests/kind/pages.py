@@ -143,6 +143,7 @@ NOT_RUN = {
     "README.md#On Kubernetes": "install.rs runs it, as the installation of the release that the tests share",
     "README.md#On Kubernetes 2": "install.rs runs it",
     f"{BACKUP}#Restore in Kubernetes": "long/backups.rs runs it against an S3 server",
+    "kubectl patch pss": "operator/restore.rs runs it after a restore",
     f"{KUBERNETES}#Cluster secret": "long.rs runs it under load",
     "kubectl -n pubsub port-forward": "runs until it is interrupted; the backup's commands include it",
     f"{KAFKA}#External access 2": "needs a cloud load balancer and a DNS name",
