@@ -11,6 +11,7 @@
 )]
 
 mod earlier;
+mod history;
 mod names;
 mod plan;
 mod selected;

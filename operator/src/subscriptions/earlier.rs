@@ -4,46 +4,16 @@
 //! Anybody with a grant may read a tenant's topics, so a queue on one of them does not make a group
 //! the tenant's. The group also needs a queue on a topic from before the prefix.
 
+use super::history::History;
 use super::names::{self, Known};
 use super::selected::Selected;
 use super::status::Group;
 use crate::controller::objects::Key;
 use crate::crd::subscription::Subscription;
-use crate::owner::{Assignment, Owner};
-use crate::tenancy::{Standing, Tenancy};
-use pubsub_core::wire::admin::{GroupStatus, TopicDescription};
-use std::collections::{BTreeMap, BTreeSet};
+use crate::tenancy::Standing;
+use pubsub_core::wire::admin::GroupStatus;
+use std::collections::BTreeSet;
 use std::sync::Arc;
-
-/// The topics of a namespace that belong to no tenant, and the prefixes in their names.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct History {
-    topics: BTreeSet<String>,
-    prefixes: BTreeSet<String>,
-}
-
-impl History {
-    pub(super) fn by_namespace(
-        tenancy: &Tenancy,
-        topics: &[TopicDescription],
-    ) -> BTreeMap<String, Arc<Self>> {
-        let mut all = BTreeMap::<String, Arc<Self>>::new();
-        // A tenant can forge the owner of its topics.
-        for topic in topics.iter().filter(|it| !tenancy.has_tenant(&it.name)) {
-            let stored = topic.config.owner.as_ref();
-            let Some(assignment) = stored.and_then(Assignment::read) else {
-                continue;
-            };
-
-            let history = Arc::make_mut(all.entry(assignment.namespace).or_default());
-            let prefix = stored.and_then(Owner::read).map(|owner| owner.prefix);
-            history.topics.insert(topic.name.clone());
-            history.prefixes.insert(String::new());
-            history.prefixes.extend(prefix);
-        }
-        all
-    }
-}
 
 /// The groups that an object may have had, and what one of them needs to be continued.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

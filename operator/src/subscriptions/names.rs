@@ -1,7 +1,7 @@
 //! Resolves a `Subscription` to a group and topics on the brokers, and checks that its namespace
 //! may use them. This module does no IO.
 
-use super::earlier::History;
+use super::history::History;
 use super::status::{Group, Outcome};
 use crate::controller::objects::Key;
 use crate::crd::subscription::Subscription;
