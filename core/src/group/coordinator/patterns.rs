@@ -215,9 +215,11 @@ impl Groups {
     ) -> SettingsChange {
         if let Some(Begin::Ends(ends)) = &mut change.begin
             && let Some(entry) = self.work.entry(id.topic)
-            && self
-                .selectors
-                .is_later_match(&id.group, id.topic, entry.name.as_str())
+            && self.selectors.is_later_match(
+                &id.group,
+                (id.topic, entry.name.as_str()),
+                self.share_groups.has_group(&id.group),
+            )
         {
             ends.fill(0);
         }

@@ -162,11 +162,19 @@ impl Selectors {
 
     /// Returns whether a topic began to match after the group had stored a selector with `latest`.
     /// A share group's configuration does not count, because it selects no topics.
-    pub(super) fn is_later_match(&self, group: &GroupId, topic: TopicId, name: &str) -> bool {
+    pub(super) fn is_later_match(
+        &self,
+        group: &GroupId,
+        (topic, name): (TopicId, &str),
+        is_share_group: bool,
+    ) -> bool {
         let own = self.by_reader.get(&Reader::Group(group.clone()));
         own.into_iter().flatten().any(|(selector, stored)| {
+            let is_from_kafka = is_share_group
+                && stored.first.is_empty()
+                && is_configuration(selector, &stored.defaults);
             matches!(stored.defaults.begin, Some(Begin::Ends(_)))
-                && !is_configuration(selector, &stored.defaults)
+                && !is_from_kafka
                 && selector.rank(name).is_some()
                 && !stored.first.contains_key(&topic)
         })

@@ -253,3 +253,21 @@ async fn another_selector_with_latest_keeps_the_backlog_of_a_later_topic() {
         assert_eq!(site.process(edited).await, "first", "W6: {edited}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn latest_for_all_topics_keeps_the_backlog_of_a_later_topic() {
+    // The first group's pattern matches no topic at first, like a share group's configuration.
+    let cluster = Cluster::ready(Settings::default()).await;
+    for edited in ["later", "la*"] {
+        let site = Site::new(&cluster);
+        let path = format!("/groups/{}", site.group);
+        let all = json!({"topic": "*", "from": "latest"});
+        site.send("PATCH", &path, all).await.expect(200);
+        site.create("later", &["first"]).await;
+
+        site.set(edited, json!({"from": "latest"})).await;
+        site.publish("later", "second").await;
+
+        assert_eq!(site.process(edited).await, "first", "W6: {edited}");
+    }
+}
