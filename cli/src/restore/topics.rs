@@ -117,17 +117,23 @@ async fn replicate_as_saved(
     let change = TopicPatch::default()
         .with_replication_factor(Some(saved.config.replication_factor))
         .with_min_isr(Some(saved.config.min_isr));
-    let admin = client.admin();
-    match admin
-        .patch_topic(&saved.name, &change, &Guard::default())
-        .await
-    {
+    // The new release may have fewer brokers.
+    let otherwise = format!("keeps its {} replica(s)", found.replication_factor);
+    patch_or_warn(&client.admin(), &saved.name, &change, &otherwise).await
+}
+
+/// Makes a change whose refusal must not keep the records out.
+async fn patch_or_warn(
+    admin: &Admin,
+    topic: &str,
+    change: &TopicPatch,
+    otherwise: &str,
+) -> Result<(), Failure> {
+    match admin.patch_topic(topic, change, &Guard::default()).await {
         Ok(_) => {}
-        // The new release may have fewer brokers, which must not keep the records out.
-        Err(error @ CallError::Refused { .. }) => say(&format!(
-            "[WARN] topic {} keeps its {} replica(s): {error}",
-            saved.name, found.replication_factor
-        )),
+        Err(error @ CallError::Refused { .. }) => {
+            say(&format!("[WARN] topic {topic} {otherwise}: {error}"));
+        }
         Err(error) => return Err(error.into()),
     }
     Ok(())
@@ -197,16 +203,6 @@ pub(super) async fn add_retention_groups(admin: &Admin, saved: &SavedTopic) -> R
     }
 
     let change = TopicPatch::default().with_retention_groups(Some(&declared | &before));
-    match admin
-        .patch_topic(&saved.name, &change, &Guard::default())
-        .await
-    {
-        Ok(_) => {}
-        Err(error @ CallError::Refused { .. }) => say(&format!(
-            "[WARN] topic {} does not wait for all retention groups of the backup: {error}",
-            saved.name
-        )),
-        Err(error) => return Err(error.into()),
-    }
-    Ok(())
+    let otherwise = "does not wait for all retention groups of the backup";
+    patch_or_warn(admin, &saved.name, &change, otherwise).await
 }
