@@ -25,6 +25,7 @@ use crate::queue::{jittered, next_poll};
 use crate::reconcile::kubernetes::apply_status_if_unchanged;
 use crate::reconcile::{Context, Subscribers};
 use crate::tenancy::{NOT_A_TENANT, Tenancy};
+use earlier::{Earlier, lags_by_less_than_all};
 use futures::StreamExt;
 use jiff::Timestamp;
 use kube::Api;
@@ -103,7 +104,7 @@ impl Subscriptions {
                 Ok(()) = tenancy.changed() => true,
                 () = tokio::time::sleep_until(next), if self.listed => {
                     failures = if self.reconcile_all().await { 0 } else { failures + 1 };
-                    self.share_groups();
+                    self.publish_subscribers();
                     let resync = self.context.config.resync;
                     let usual = if failures == 0 { resync } else { AGAIN.ceiling(failures - 1).min(resync) };
                     let now = Instant::now();
@@ -121,7 +122,7 @@ impl Subscriptions {
         }
     }
 
-    fn share_groups(&self) {
+    fn publish_subscribers(&self) {
         let all = Subscribers::of(self.entries.values().map(|entry| entry.object.as_ref()));
         self.context.subscribers.send_replace(Some(Arc::new(all)));
     }
@@ -308,10 +309,16 @@ async fn settle_group(
     let mut namesakes = Vec::new();
 
     for other in earlier.namesakes(&wanted.group) {
-        let Some(found) = brokers.group(&other.name).await? else {
-            continue;
+        let found = match brokers.group(&other.name).await {
+            Ok(Some(found)) => found,
+            Ok(None) => continue,
+            // The object would stay, whatever the state of the other group.
+            Err(_) if current.as_ref().is_some_and(|it| earlier.is_at_work(it)) => continue,
+            Err(error) => return Err(error),
         };
-        if !earlier.prefers(&found, current.as_ref()) {
+        if !earlier.prefers(&found, current.as_ref())
+            || has_finished_jobs(brokers, earlier, current.as_ref()).await?
+        {
             namesakes.push(found);
             continue;
         }
@@ -327,6 +334,22 @@ async fn settle_group(
         }
     }
     Ok((current, namesakes))
+}
+
+/// Returns whether a group has finished a job on one of the object's topics. Behind an unfinished
+/// first job, only the lag shows that.
+async fn has_finished_jobs(
+    brokers: &Brokers,
+    earlier: &Earlier,
+    group: Option<&GroupStatus>,
+) -> Result<bool, CallError> {
+    let Some(group) = group else { return Ok(false) };
+    for topic in earlier.topics_with_reduced_lag(group) {
+        if lags_by_less_than_all(group, &brokers.ends(topic).await?) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Applies the declared settings to a group if they differ, and returns the group's progress.

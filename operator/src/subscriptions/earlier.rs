@@ -11,7 +11,7 @@ use super::status::Group;
 use crate::controller::objects::Key;
 use crate::crd::subscription::Subscription;
 use crate::tenancy::Standing;
-use pubsub_core::wire::admin::GroupStatus;
+use pubsub_core::wire::admin::{GroupPartition, GroupStatus, TopicDescription};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -85,8 +85,8 @@ impl Earlier {
             .is_some_and(|new| new.name != group.group_id)
     }
 
-    /// Returns whether a group has workers or progress on one of the object's topics.
-    fn is_at_work(&self, group: &GroupStatus) -> bool {
+    /// Returns whether a group has workers or committed offsets on one of the object's topics.
+    pub(super) fn is_at_work(&self, group: &GroupStatus) -> bool {
         let mut places = group
             .partitions
             .iter()
@@ -97,6 +97,15 @@ impl Earlier {
             .filter(|it| self.topics.contains(&it.topic));
         places.any(|place| place.committed >= 0)
             || queues.any(|work| work.waiting_workers + work.out + work.retries > 0)
+    }
+
+    /// Returns the object's topics in which workers or retention have reduced a group's lag.
+    pub(super) fn topics_with_reduced_lag<'a>(&self, group: &'a GroupStatus) -> BTreeSet<&'a str> {
+        let places = group.partitions.iter();
+        places
+            .filter(|it| self.topics.contains(&it.topic) && it.lag < it.high_watermark)
+            .map(|it| it.topic.as_str())
+            .collect()
     }
 
     /// Returns whether the object leaves its `current` group for `other`.
@@ -150,4 +159,19 @@ impl Earlier {
         }
         warnings
     }
+}
+
+/// Returns whether a partition of `topic` holds records that a group's lag does not count. The topic
+/// must have been read after the group, so that newly deleted records do not look finished.
+pub(super) fn lags_by_less_than_all(group: &GroupStatus, topic: &TopicDescription) -> bool {
+    let finished = |place: &GroupPartition| {
+        let ends = topic
+            .partitions
+            .iter()
+            .find(|it| it.id == place.partition)?;
+        let held = place.high_watermark?.checked_sub(ends.log_start?)?;
+        held.checked_sub(place.lag?)
+    };
+    let places = group.partitions.iter().filter(|it| it.topic == topic.name);
+    places.filter_map(finished).any(|count| count > 0)
 }

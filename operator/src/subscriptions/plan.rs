@@ -176,7 +176,7 @@ pub(super) fn plan(
     let mut earlier = Earlier::of(object, known, &settings.topic, selected.as_ref());
     earlier
         .groups
-        .retain(|it| firsts.before(object, it, known).is_none());
+        .retain(|it| *it == group || firsts.before(object, it, known).is_none());
     let is_renamed = object.status.as_ref().is_some_and(|status| {
         status.observed_generation == object.metadata.generation
             && status.group_prefix.is_some()

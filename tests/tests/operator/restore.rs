@@ -1,5 +1,7 @@
 //! Whatever changes a release went through, its manifests and its backup give the same one again.
 
+#[path = "restore/namesakes.rs"]
+mod namesakes;
 #[path = "restore/prefixes.rs"]
 mod prefixes;
 
@@ -29,6 +31,7 @@ struct Manifests {
 
 struct Release<'a> {
     team: &'a Space,
+    home: Space,
     cluster: Cluster,
     operator: Operator,
     manifests: Manifests,
@@ -38,15 +41,10 @@ impl<'a> Release<'a> {
     async fn install(team: &'a Space, manifests: Manifests) -> Self {
         let cluster = Cluster::ready(Settings::default()).await;
         let home = team.server.namespace("home").await;
-        let settings = [
-            ("PUBSUB_TENANCY", "true"),
-            ("PUBSUB_WATCH", &team.name),
-            ("PUBSUB_RESYNC_SECONDS", "1"),
-            ("PUBSUB_CLUSTER_SECRET", SECRET),
-        ];
-        let operator = Operator::of(&home, "operator-0", &cluster, &settings);
+        let operator = start_operator(&home, team, &cluster.urls());
         let mut release = Self {
             team,
+            home,
             cluster,
             operator,
             manifests: Manifests::default(),
@@ -368,6 +366,16 @@ impl<'a> Release<'a> {
         .await;
         restored
     }
+}
+
+fn start_operator(home: &Space, team: &Space, brokers: &[String]) -> Operator {
+    let settings = [
+        ("PUBSUB_TENANCY", "true"),
+        ("PUBSUB_WATCH", &team.name),
+        ("PUBSUB_RESYNC_SECONDS", "1"),
+        ("PUBSUB_CLUSTER_SECRET", SECRET),
+    ];
+    Operator::start(home, "operator-0", brokers, &settings)
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
