@@ -72,7 +72,7 @@ pub enum Feature {
     ForgottenAborts,
     /// Brokers accept the one-way messages that are defined in [`crate::peer::notice`].
     Notices,
-    /// Brokers respond to [`crate::peer::Request::GroupReports`].
+    /// Brokers respond to [`crate::peer::request::GroupReports`].
     GroupReports,
     /// Topics can be frozen or mirrors, and brokers serve the requests of `pubsub mirror`.
     Mirroring,

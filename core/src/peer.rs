@@ -1,165 +1,23 @@
-//! Typed requests between brokers, carried by [`crate::peer::link::Kind::Rpc`] frames.
-//!
-//! A request consists of a JSON header and a body. The body is empty unless the documentation of
-//! the request's variant describes it. A response has the same form. Its header is a `Result` that
-//! holds either a [`Problem`] or the return value that the variant's documentation names.
-//!
-//! A new variant needs a new frame kind or a feature level, because an older broker closes the link
-//! when it receives a request that it cannot parse.
+//! The messages and requests between brokers, and the types that several requests share.
 
 pub mod link;
 pub mod messages;
 pub mod notice;
 pub mod replicate;
+pub mod request;
 
-use crate::access::{GrantSpec, Identity};
+use crate::access::GrantSpec;
 use crate::control::Extras;
-use crate::dedup::KeyHash;
-use crate::delay::listing::DelayedQuery;
 use crate::ids::{At, BrokerId, LeaderEpoch, Offset, TopicId, TopicName, TopicPartition};
 use crate::isolation::{Aborted, Isolation};
 use crate::mirror::Inherited;
-use crate::mirror::wire::{Extension, ModeChange};
+use crate::mirror::wire::ModeChange;
 use crate::partition::ReplicaView;
-use crate::record::timestamps::TimeQuery;
 use crate::wire::admin::{TopicCreation, TopicPatch};
 use crate::wire::error::Problem;
 use crate::wire::tenants::Tenant;
 use serde::{Deserialize, Serialize};
 use std::fmt;
-use std::ops::Range;
-
-/// A request from one broker to another. For reads and imports, only the sending broker checks the
-/// client's permissions. For `Propose`, the controller checks them again.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Request {
-    /// Reads committed records from the receiver's replicas. Returns a list of
-    /// [`FetchedPartition`]. The response body holds the batches of those partitions, in the same
-    /// order.
-    Fetch(Fetch),
-    /// Resolves a start position to an [`Offset`] on the receiver's replica.
-    ListOffset(TopicPartition, Start),
-    /// Returns the receiver's [`crate::wire::admin::TopicDescription`] of a topic.
-    Describe(TopicName),
-    /// Returns the receiver's load statistics: its uptime, the numbers of records published and
-    /// read, its disk usage, and the lag of groups that it coordinates.
-    Load,
-    /// Requests metadata changes from the controller. Returns one `Result` of [`Applied`] for each
-    /// change, in the same order.
-    Propose {
-        /// The requested changes. The controller converts them to commands, because a command must
-        /// be built from the controller's own image.
-        changes: Vec<Change>,
-        /// The principal that requested the changes. `None` for the brokers' own requests, and
-        /// while grants are not enforced.
-        principal: Option<Identity>,
-        /// How long the controller may take to commit the changes, in milliseconds.
-        timeout_ms: u64,
-    },
-    /// Reads stored batches starting at an offset. Returns an [`ExportHead`], with the batches as
-    /// the body.
-    ExportRecords(TopicPartition, Offset),
-    /// Restores batches from a backup by appending them to a partition. The request body holds the
-    /// batches. Returns the new log end.
-    ImportRecords {
-        /// A partition that the receiver leads.
-        partition: TopicPartition,
-        /// The offset at which the log must end before the import.
-        from: Offset,
-        /// The log end after the import, or `None` for the end of the last batch. Offsets between
-        /// the last batch and this end are left without records.
-        end: Option<Offset>,
-    },
-    /// Reads up to so many bytes of batches from the partitions' leader, for a mirror. The response
-    /// body is a [`crate::mirror::wire::frame`].
-    ExportMirror(Vec<(TopicPartition, Offset)>, usize),
-    /// Extends a mirror's log with the batches in the body. Returns the committed end.
-    ImportMirror(TopicPartition, Extension),
-    /// Waits for an image, and for what the broker's coordinators and schedulers had accepted for
-    /// the topics before. Returns the internal partitions that it leads, with their epochs, and
-    /// the redrive steps that it could not complete.
-    Settle(At, Vec<TopicId>),
-    /// Exports the progress of groups and consumers for a backup. Returns the
-    /// [`crate::backup::ProgressPage`] that starts at the given pagination cursor.
-    ExportProgress(u64),
-    /// Exports pending delayed records for a backup. Returns the [`crate::backup::DelayedPage`]
-    /// that starts at the given pagination cursor.
-    ExportDelayed(u64),
-    /// Lists, reads or cancels a topic's delayed records. The receiver must lead the given
-    /// partition of the internal topic that stores them, and must support
-    /// `Feature::DelayCancellation`.
-    Delayed(TopicPartition, TopicId, DelayedQuery),
-    /// Deletes the oldest records of a partition, and returns the partition's low watermark (its
-    /// first retained offset). Needs `Feature::Purge`.
-    Purge {
-        /// A partition that the receiver leads.
-        partition: TopicPartition,
-        /// The first offset to keep; `None` for the high watermark.
-        before: Option<Offset>,
-        /// How long the leader may wait for its followers to delete the records, in milliseconds.
-        timeout_ms: u64,
-    },
-    /// Drops the receiver's cached records of a partition after a purge. Returns nothing, and needs
-    /// the same feature level as `Purge`.
-    DropCached(TopicPartition),
-    /// Searches the given range of committed offsets in the receiver's replica for a record by
-    /// timestamp. Returns an optional [`crate::record::timestamps::Timestamped`].
-    SearchTime(TopicPartition, Range<Offset>, TimeQuery),
-    /// Searches partitions for the newest record with the key that the request body holds. Returns
-    /// the record's location as a [`crate::lookup::Located`], if there is such a record. Needs
-    /// `Feature::KeyLookup`.
-    LookUp {
-        /// The topic to search, which is a compacted topic.
-        topic: TopicId,
-        /// The topic's partition count as known to the sender.
-        partition_count: u32,
-        /// The partitions to search, which the receiver leads.
-        partitions: Vec<u32>,
-    },
-    /// Reads a record that [`Request::LookUp`] found. The response has no return value in its
-    /// header. Its body is an uncompressed batch that contains the record.
-    ReadRecord(TopicPartition, Offset),
-    /// Returns the approximate total size in bytes of the given offset ranges in the receiver's
-    /// replicas. The receiver may stop counting once the total reaches the second field.
-    CountBytes(Vec<(TopicPartition, Range<Offset>)>, u64),
-    /// Searches the receiver's in-sync replicas for an idempotency key. The receiver first waits
-    /// until it has applied the given version of the cluster metadata. Returns an optional
-    /// [`crate::dedup::KeyUse`], and the version of the receiver's metadata. Needs
-    /// `Feature::Deduplication`.
-    FindKey(KeyHash, At),
-    /// Returns each [`LeaderEpoch`] of the receiver's replica with its first [`Offset`], in order.
-    ListEpochs(TopicPartition),
-    /// Returns the partition, producer and first offset of the oldest open transaction in each
-    /// partition that the receiver leads. Needs `Feature::Transactions`.
-    ListOpenTransactions,
-    /// Returns the receiver's largest replicas, each as its partition and its size in bytes. The
-    /// receiver must support `Feature::Rebalancing`.
-    ReplicaSizes,
-    /// Returns each [`crate::active_producers::ActiveProducer`] of the receiver's replica. Needs
-    /// `Feature::Transactions`.
-    ListProducers(TopicPartition),
-    /// Returns the receiver's [`crate::quota::Report`]. Needs
-    /// `Feature::Tenants`.
-    TenantUsage,
-    /// Returns the member count, lag and state of every group that the receiver coordinates, by
-    /// partition of `__groups`. The receiver must support `Feature::GroupReports`.
-    GroupReports,
-}
-
-impl Request {
-    /// Returns whether the request changes state, in which case a lost response leaves its outcome
-    /// unknown.
-    pub fn is_write(&self) -> bool {
-        matches!(
-            self,
-            Self::Propose { .. } | Self::ImportRecords { .. } | Self::Purge { .. }
-        ) || matches!(
-            self,
-            Self::ImportMirror(..)
-                | Self::Delayed(_, _, DelayedQuery::Cancel(_) | DelayedQuery::Discard(..))
-        )
-    }
-}
 
 /// A read of partitions from one broker.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -6,8 +6,8 @@ use crate::cluster::groups::peek::found_here;
 use crate::net::connection::Connection;
 use crate::net::tls::Socket;
 use crate::peer::link::{Groups, make_room, session_of, write};
-use crate::service::Service;
 use crate::service::memory::Backlog;
+use crate::service::{Service, peer_handlers};
 use anyhow::Context;
 use bytes::BytesMut;
 use futures::stream::FuturesUnordered;
@@ -19,8 +19,9 @@ use pubsub_core::group::work::Found;
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
 use pubsub_core::ids::{BrokerId, TopicPartition};
 use pubsub_core::partition::{AppendError, Appended};
-use pubsub_core::peer::link::{AppendRequest, Frame, Kind, put, read_head, take};
+use pubsub_core::peer::link::{AppendRequest, Frame, Kind, put, take};
 use pubsub_core::peer::replicate;
+use pubsub_core::peer::request::Request;
 use std::os::fd::AsFd;
 use std::pin::pin;
 use std::time::Duration;
@@ -210,8 +211,8 @@ impl Accepted {
             }
             Kind::Rpc => {
                 let _at_work = self.ending.at_work.token();
-                let (request, body) = read_head(body).context("a malformed request")?;
-                Box::pin(self.service.answer_peer(request, body)).await
+                let request = Request::decode(body).context("a malformed request")?;
+                Box::pin(peer_handlers::answer(&self.service, request)).await
             }
         };
         Ok((

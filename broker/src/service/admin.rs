@@ -6,11 +6,13 @@ mod commands;
 pub(crate) mod discard;
 mod empty;
 
+use crate::auth::Principal;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{
     ServiceError, ServiceResult, invalid_name, refusal, topic_not_found, unavailable,
 };
+use crate::service::router::Operation;
 use crate::service::topics::Topic;
 use commands::{command, repeatable};
 use pubsub_core::access;
@@ -20,7 +22,8 @@ use pubsub_core::feature::Feature;
 use pubsub_core::ids::{At, BrokerId, GroupId, TopicId, TopicName};
 use pubsub_core::limits::{PARTITIONS_MAX, REPLICATION_FACTOR_MAX};
 use pubsub_core::mirror::wire::Action;
-use pubsub_core::peer::{Applied, Change, Request, TopicChange};
+use pubsub_core::peer::request::Propose;
+use pubsub_core::peer::{Applied, Change, TopicChange};
 use pubsub_core::record::raises_record_limit;
 use pubsub_core::wire::admin::TopicCreation;
 use pubsub_core::wire::error::{FieldError, Problem, ProblemCode};
@@ -371,13 +374,12 @@ impl Service {
         let margin = (timeout / 10).min(Duration::from_millis(200));
         let controller_timeout = timeout.saturating_sub(margin);
 
-        let request = Request::Propose {
+        let request = Propose {
             changes: changes.to_vec(),
             principal: cx.principal.identity().cloned(),
             timeout_ms: u64::try_from(controller_timeout.as_millis()).unwrap_or(u64::MAX),
         };
-        let results: Vec<Result<Applied, Box<Problem>>> =
-            self.query_peer(controller, &request, timeout).await?;
+        let results = self.ask_other(controller, request, timeout).await?;
 
         let results = results
             .into_iter()
@@ -686,6 +688,21 @@ pub(crate) fn check_bounds(
         Ok(())
     } else {
         Err(ServiceError::fields(errors))
+    }
+}
+
+impl Operation for Propose {
+    /// The result of each change, in order.
+    type Reply = Vec<Result<Applied, Box<Problem>>>;
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let caller = self.principal.map(|it| service.access().on_behalf_of(it));
+        let cx = Context::of_peer(caller.unwrap_or(Principal::System));
+        let deadline = Instant::now() + Duration::from_millis(self.timeout_ms);
+
+        let results = service.change_all(&cx, &self.changes, deadline).await?;
+        let results = results.into_iter().map(|it| it.map_err(|error| error.0));
+        Ok(results.collect())
     }
 }
 

@@ -11,9 +11,9 @@ use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
 use crate::service::topics::Topic;
 use pubsub_core::access::{Action, What};
-use pubsub_core::backup::ImportError;
+use pubsub_core::backup::{ImportError, split_cursor};
 use pubsub_core::feature::Feature;
-use pubsub_core::ids::{BrokerId, Offset, TopicId, TopicName, TopicPartition};
+use pubsub_core::ids::{Offset, TopicName, TopicPartition};
 use pubsub_core::partition::{ReplicaView, Role};
 use pubsub_core::peer::Change;
 use pubsub_core::wire::error::ProblemCode;
@@ -90,51 +90,28 @@ fn invalid(error: &ImportError) -> ServiceError {
     ServiceError::field("value_error", &["body"], error.to_string())
 }
 
-/// Returns the id of an internal topic; `None` before the cluster has created it.
-async fn internal_topic(service: &Service, name: &str) -> ServiceResult<Option<TopicId>> {
-    let name = TopicName::try_from(name).expect("a valid name");
-    Ok(service
-        .image()
-        .await?
-        .topic_by_name(&name)
-        .map(|(id, _)| id))
-}
-
-/// Returns the partition's leader, to which the request must be forwarded. Returns `None` if this
-/// broker is the leader.
-async fn other_leader(
+/// Returns the partition of an internal topic to which a pagination cursor points; `None` before
+/// the cluster has created the topic.
+async fn partition_of_cursor(
     service: &Service,
-    partition: TopicPartition,
-    cx: &Context,
-) -> ServiceResult<Option<BrokerId>> {
-    let image = service.image().await?;
-    match image.partition(partition).and_then(|entry| entry.leader) {
-        Some(leader) if leader == service.id => Ok(None),
-        Some(leader) if !cx.is_forwarded() => Ok(Some(leader)),
-        Some(_) | None => {
-            let named = image.topics.get(&partition.topic).map(|topic| {
-                unavailable(format!(
-                    "partition {}/{} has no leader right now, and nothing was done; try again",
-                    topic.name, partition.partition
-                ))
-            });
-            Err(named
-                .unwrap_or_else(no_leader)
-                .partition(partition.partition))
-        }
-    }
-}
+    name: &str,
+    cursor: u64,
+) -> ServiceResult<Option<TopicPartition>> {
+    allow_export(service).await?;
+    let name = TopicName::try_from(name).expect("a valid name");
+    let (partition, _) = split_cursor(cursor);
 
-fn no_leader() -> ServiceError {
-    unavailable("the partition has no leader right now, and nothing was done; try again")
+    let image = service.image().await?;
+    let topic = image.topic_by_name(&name);
+    Ok(topic.map(|(topic, _)| TopicPartition { topic, partition }))
 }
 
 /// Converts a `NotLeader` error into an ordinary retryable error, if the request is known to have
 /// had no effect. Backup requests can be sent to any broker, so the client does not need to find
 /// the leader.
-fn retriable(error: ServiceError) -> ServiceError {
+fn retriable(service: &Service, at: TopicPartition, error: ServiceError) -> ServiceError {
     if error.code() == ProblemCode::NotLeader && error.0.ambiguous == Some(false) {
-        no_leader()
+        service.no_leader(at)
     } else {
         error
     }
@@ -153,7 +130,7 @@ fn local_view(service: &Service, partition: TopicPartition) -> ServiceResult<Rep
 async fn settled_view(service: &Service, partition: TopicPartition) -> ServiceResult<ReplicaView> {
     let acked_end = acked_end(service, partition)
         .await
-        .ok_or_else(|| no_leader().partition(partition.partition))?;
+        .ok_or_else(|| service.no_leader(partition))?;
     if let Some(mut view) = service.broker.view(partition) {
         let settled = view.wait_for(|view| view.high_watermark >= acked_end);
         // The check below covers a timeout.

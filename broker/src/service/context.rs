@@ -52,6 +52,14 @@ impl Context {
         }
     }
 
+    /// Returns the context of a request that another broker has sent on behalf of `principal`.
+    pub(super) fn of_peer(principal: Principal) -> Self {
+        Self {
+            routing: Routing::Forwarded(None),
+            ..Self::new(principal, PEER, None)
+        }
+    }
+
     pub(crate) fn is_forwarded(&self) -> bool {
         self.routing != Routing::Anywhere
     }

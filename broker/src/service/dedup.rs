@@ -9,6 +9,7 @@ use crate::cluster::delayed::delay_topic_name;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, key_reused, topic_not_found, unavailable};
+use crate::service::router::Operation;
 use crate::service::topics::Topic;
 use futures::future::join_all;
 use pubsub_core::control::image::{Image, PartitionEntry};
@@ -16,8 +17,8 @@ use pubsub_core::dedup::fingerprint::Fingerprint;
 use pubsub_core::dedup::witnesses::add_witnesses;
 use pubsub_core::dedup::{Claim, KeyHash, KeyUse};
 use pubsub_core::feature::Feature;
-use pubsub_core::ids::{At, BrokerId};
-use pubsub_core::peer::Request;
+use pubsub_core::ids::At;
+use pubsub_core::peer::request::FindKey;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -26,11 +27,6 @@ use tokio::time::Instant;
 const RESPONSE_WAIT: Duration = Duration::from_secs(1);
 /// The delay before the search is retried, unless newer metadata arrives first.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-
-/// The result of one broker's search for an idempotency key: the earlier use of the key, if any,
-/// and a metadata version. A broker uses its metadata to decide which of its replicas are in sync.
-/// The version is the newest that it may have used.
-pub(super) type KeyReport = (Option<KeyUse>, At);
 
 /// The partitions to search for an earlier use of a key.
 #[derive(Clone, Copy)]
@@ -176,9 +172,11 @@ impl Service {
         }
         add_witnesses(image, scope.optional, &mut brokers);
 
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        let timeout = time_left.min(RESPONSE_WAIT);
         let requests = brokers
             .into_iter()
-            .map(|id| self.key_report(id, key, image.at, deadline));
+            .map(|id| self.ask_within(id, FindKey(key, image.at), timeout));
         let reports = join_all(requests).await;
 
         // If any broker found the key, that result is valid even if the requests to other brokers
@@ -198,32 +196,21 @@ impl Service {
         }
         Ok(None)
     }
+}
 
-    async fn key_report(
-        &self,
-        broker: BrokerId,
-        key: KeyHash,
-        at: At,
-        deadline: Instant,
-    ) -> ServiceResult<KeyReport> {
-        if broker == self.id {
-            return self.key_report_here(key, at).await;
-        }
+impl Operation for FindKey {
+    /// The earlier use of the key, if any, and the newest metadata version by which the broker may
+    /// have decided which of its replicas are in sync.
+    type Reply = (Option<KeyUse>, At);
 
-        let time_left = deadline.saturating_duration_since(Instant::now());
-        let timeout = time_left.min(RESPONSE_WAIT);
-        Box::pin(self.query_peer(broker, &Request::FindKey(key, at), timeout)).await
-    }
-
-    /// Waits briefly until this broker has metadata version `at`, and then searches its in-sync
-    /// replicas for `key`.
-    pub(super) async fn key_report_here(&self, key: KeyHash, at: At) -> ServiceResult<KeyReport> {
-        if self.broker.image().is_none_or(|image| image.at < at) {
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let Self(key, at) = self;
+        if service.broker.image().is_none_or(|image| image.at < at) {
             let until = Instant::now() + RESPONSE_WAIT;
-            Box::pin(self.image_where(until, |image| image.at >= at)).await;
+            Box::pin(service.image_where(until, |image| image.at >= at)).await;
         }
 
-        let report = self.broker.inner.replicas.find_key(key).await;
-        report.ok_or_else(|| unavailable(format!("broker {} is starting or stopping", self.id)))
+        let report = service.broker.inner.replicas.find_key(key).await;
+        report.ok_or_else(|| unavailable(format!("broker {} is starting or stopping", service.id)))
     }
 }

@@ -4,28 +4,27 @@
 //! which partition of the delay topic holds it. This broker may not know all destination partitions
 //! yet, so it queries every partition of the delay topic.
 
-mod leader;
+pub(super) mod leader;
 pub(crate) mod read;
 
 use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};
-use crate::service::error::{ServiceError, ServiceResult, internal, unavailable};
-use crate::service::memory::{Lease, no_memory};
+use crate::service::error::{ServiceError, ServiceResult, unavailable};
+use crate::service::memory::Lease;
+use crate::service::router::Operation;
+use crate::service::router::reply::WithBatches;
 use crate::service::topics::Topic;
-use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
-use leader::{TASK_WAIT, no_leader, unconfirmed};
-use pubsub_core::delay::Cancelled;
-use pubsub_core::delay::listing::{Cursor, DelayedQuery, Found, Plan, Summary, plan};
+use leader::{Query, unconfirmed};
+use pubsub_core::delay::listing::{
+    Cancel, Cursor, Discard, Found, List, Plan, Read, Summary, plan,
+};
 use pubsub_core::feature::Feature;
 use pubsub_core::ids::{Offset, TopicId, TopicPartition};
 use pubsub_core::limits::{DELAY_TOPIC, POLL_BYTES_MAX};
-use pubsub_core::peer::Request;
-use pubsub_core::peer::link::read_head;
 use pubsub_core::quota::Rate;
 use pubsub_core::record::{Batch, Record};
-use pubsub_core::wire::error::{Problem, ProblemCode};
-use serde::de::DeserializeOwned;
+use pubsub_core::wire::error::ProblemCode;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
@@ -100,13 +99,10 @@ impl Service {
                 ..PendingPage::default()
             });
         }
-        let batch_bytes = self.read_bytes([topic.partition(0)?]);
         let wanted = POLL_BYTES_MAX.min(quota_bytes);
-        let reserved = self
-            .memory
-            .reserve(cx.connection.as_ref(), batch_bytes, wanted, Instant::now())
-            .await;
-        let (lease, bytes_max) = reserved.ok_or_else(no_memory)?;
+        let (lease, bytes_max) = self
+            .reserve_read(cx, &[topic.partition(0)?], wanted)
+            .await?;
         let plan = plan(&summaries, from, limit, bytes_max);
         let publishes = self.read_planned(&sources, topic.id, &plan).await?;
         cx.may_consume(name, None)?;
@@ -141,11 +137,10 @@ impl Service {
         from: Cursor,
         limit: u32,
     ) -> ServiceResult<Vec<Summary>> {
-        let queries = sources.iter().map(|source| {
-            self.query_delayed::<Summary>(*source, topic, from.query(source.partition, limit))
-        });
-        let responses = try_join_all(queries).await?;
-        Ok(responses.into_iter().map(|(summary, _)| summary).collect())
+        let queries = sources
+            .iter()
+            .map(|source| self.query_delayed(*source, topic, from.query(source.partition, limit)));
+        try_join_all(queries).await
     }
 
     /// Returns whether a publish to `topic` is pending. It is identified by its due time, and by the
@@ -159,11 +154,11 @@ impl Service {
         topic: TopicId,
         (due_ms, origin): (i64, Offset),
     ) -> ServiceResult<bool> {
-        let query = DelayedQuery::List {
+        let query = List {
             from: (due_ms, origin),
             limit: 1,
         };
-        let (summary, _) = self.query_delayed::<Summary>(source, topic, query).await?;
+        let summary = self.query_delayed(source, topic, query).await?;
         Ok(summary.listed.iter().any(|it| it.origin == origin))
     }
 
@@ -183,15 +178,13 @@ impl Service {
                 .push(at.origin);
         }
         let asked: Vec<_> = origins.keys().map(|source| source.partition).collect();
-        let reads = origins.into_iter().map(|(source, origins)| {
-            self.query_delayed::<Vec<Found>>(source, topic, DelayedQuery::Read(origins))
-        });
+        let reads = origins
+            .into_iter()
+            .map(|(source, origins)| self.query_delayed(source, topic, Read(origins)));
         let mut read = BTreeMap::new();
-        for (source, (all, mut body)) in asked.into_iter().zip(try_join_all(reads).await?) {
-            for found in all {
-                let batch = Batch::decode(body.clone())
-                    .map_err(|error| internal("read delayed records", &error))?;
-                body = body.split_off(batch.bytes().len());
+        let replies = try_join_all(reads).await?;
+        for (source, WithBatches(all, batches)) in asked.into_iter().zip(replies) {
+            for (found, batch) in all.into_iter().zip(batches) {
                 read.insert((source, found.origin), (found, batch));
             }
         }
@@ -306,24 +299,9 @@ impl Service {
     ) -> (u64, Option<ServiceError>) {
         let mut cancelled = 0;
         while Instant::now() < deadline {
-            match self
-                .query_delayed::<Cancelled>(source, topic, DelayedQuery::Cancel(id))
-                .await
-            {
-                Ok((
-                    Cancelled {
-                        records,
-                        more: true,
-                    },
-                    _,
-                )) => cancelled += records,
-                Ok((
-                    Cancelled {
-                        records,
-                        more: false,
-                    },
-                    _,
-                )) => return (cancelled + records, None),
+            match self.query_delayed(source, topic, Cancel(id)).await {
+                Ok(step) if step.more => cancelled += step.records,
+                Ok(step) => return (cancelled + step.records, None),
                 Err(error) => return (cancelled, Some(error)),
             }
         }
@@ -341,9 +319,8 @@ impl Service {
         (topic, generation): (TopicId, u64),
         offsets: Vec<Offset>,
     ) -> ServiceResult<()> {
-        let query = DelayedQuery::Discard(generation, offsets);
-        self.query_delayed::<()>(source, topic, query).await?;
-        Ok(())
+        let query = Discard(generation, offsets);
+        self.query_delayed(source, topic, query).await
     }
 
     /// Returns the partitions of the internal delay topic, in order. Returns an empty list if the
@@ -361,19 +338,27 @@ impl Service {
     /// Sends a query about the delayed records of `topic` to the leader of `source`, which is a
     /// partition of the internal delay topic. Retries for up to `RETRY_WAIT` after transient errors
     /// that changed nothing.
-    async fn query_delayed<T: DeserializeOwned>(
+    async fn query_delayed<Q: Clone, R>(
         &self,
         source: TopicPartition,
         topic: TopicId,
-        query: DelayedQuery,
-    ) -> ServiceResult<(T, Bytes)> {
+        query: Q,
+    ) -> ServiceResult<R>
+    where
+        Query<Q>: Operation<Reply = R>,
+    {
         let until = Instant::now() + RETRY_WAIT;
         loop {
-            let error = match self.query_delayed_once(source, topic, query.clone()).await {
-                Ok(response) => return Ok(response),
-                Err(error) if error.code() == ProblemCode::NotLeader => no_leader(),
+            let mut error = match self
+                .ask_leader(source, Query(source, topic, query.clone()))
+                .await
+            {
+                Ok(reply) => return Ok(reply),
+                Err(error) if error.code() == ProblemCode::NotLeader => self.no_leader(source),
                 Err(error) => error,
             };
+            // The client would mistake the internal topic's partition for one of its own topic.
+            error.0.partition = None;
             let may_pass = matches!(
                 error.code(),
                 ProblemCode::Unavailable | ProblemCode::BrokerUnreachable
@@ -383,51 +368,5 @@ impl Service {
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
-    }
-
-    async fn query_delayed_once<T: DeserializeOwned>(
-        &self,
-        source: TopicPartition,
-        topic: TopicId,
-        query: DelayedQuery,
-    ) -> ServiceResult<(T, Bytes)> {
-        let leader = self.leader(source).ok_or_else(no_leader)?;
-        if leader != self.id {
-            let request = Request::Delayed(source, topic, query);
-            return self
-                .ask_peer(leader, &request, Bytes::new(), TASK_WAIT + RETRY_WAIT)
-                .await;
-        }
-        let response = self.query_delayed_here(source, topic, query).await?;
-        match read_head::<Result<T, Problem>>(response.into()) {
-            Some((Ok(head), body)) => Ok((head, body)),
-            Some((Err(_), _)) | None => Err(unconfirmed()),
-        }
-    }
-
-    /// Serves another broker's query about the delayed records of `topic`. `source` is the
-    /// partition of the internal delay topic to query. Records that are read count against the
-    /// memory budget.
-    pub(super) async fn serve_delayed(
-        &self,
-        source: TopicPartition,
-        topic: TopicId,
-        query: DelayedQuery,
-    ) -> ServiceResult<Vec<u8>> {
-        let _lease = match query {
-            DelayedQuery::Read(_) => {
-                let batch_bytes = self.read_bytes([TopicPartition {
-                    topic,
-                    partition: 0,
-                }]);
-                let reserved = self
-                    .memory
-                    .reserve(None, batch_bytes, POLL_BYTES_MAX, Instant::now())
-                    .await;
-                Some(reserved.ok_or_else(no_memory)?)
-            }
-            DelayedQuery::List { .. } | DelayedQuery::Cancel(_) | DelayedQuery::Discard(..) => None,
-        };
-        self.query_delayed_here(source, topic, query).await
     }
 }

@@ -1,19 +1,23 @@
 //! Descriptions of topics and brokers, from this broker's image and replicas.
 
+use crate::auth::Principal;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, topic_not_found};
+use crate::service::router::Operation;
 use crate::service::topics::Topic;
 use pubsub_core::access::GrantSpecs;
 use pubsub_core::control::image::{BrokerState, Image, PartitionEntry, TopicConfig, TopicEntry};
 use pubsub_core::ids::{BrokerId, GroupId, TopicId, TopicPartition};
 use pubsub_core::partition::{ReplicaView, Role};
+use pubsub_core::peer::request::Describe;
 use pubsub_core::wire::admin::{
     BrokerDescription, BrokerStanding, ControllerDescription, PartitionDescription,
     TopicDescription,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Stands for the retention groups that the caller may not see.
 const HIDDEN_GROUP: &str = "(hidden)";
@@ -280,4 +284,14 @@ pub(crate) fn describe_broker(
     describe_brokers(image, service.controller())
         .into_iter()
         .find(|broker| broker.broker_id == id)
+}
+
+impl Operation for Describe {
+    type Reply = TopicDescription;
+    const TIMEOUT: Duration = Duration::from_secs(1);
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let cx = Context::of_peer(Principal::System);
+        service.describe_topic(&cx, self.0.as_str(), false).await
+    }
 }

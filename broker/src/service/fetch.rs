@@ -9,7 +9,6 @@ pub(crate) mod rotation;
 pub(crate) mod session_pool;
 mod zones;
 
-use crate::cluster::copies::split_batches;
 use crate::peer::link::LinkError;
 use crate::peer::patience::while_responsible;
 use crate::service::Service;
@@ -17,9 +16,10 @@ use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{
     ServiceError, ServiceResult, past_the_end, unanswered_read, unavailable,
 };
+use crate::service::memory::{Lease, no_memory};
 use crate::service::page::{Indexed, Page};
+use crate::service::router::reply::WithBatches;
 use crate::service::topics::Topic;
-use bytes::Bytes;
 use pubsub_core::control::image::{Image, PartitionEntry};
 use pubsub_core::group::Reader;
 use pubsub_core::ids::{
@@ -27,7 +27,7 @@ use pubsub_core::ids::{
 };
 use pubsub_core::isolation::Isolation;
 use pubsub_core::memory::READ_BYTES;
-use pubsub_core::peer::{Fetch, FetchPartition, FetchedPartition, Request};
+use pubsub_core::peer::{Fetch, FetchPartition, FetchedPartition};
 use pubsub_core::wire::client::partition_of_key;
 use pubsub_core::wire::moment::time_meant;
 use std::sync::Arc;
@@ -263,6 +263,22 @@ impl Service {
             .fold(READ_BYTES, usize::max)
     }
 
+    /// Reserves memory for reading about `wanted` bytes of these partitions. Returns how many bytes
+    /// the read may return, or 503.
+    pub(super) async fn reserve_read(
+        &self,
+        cx: &Context,
+        partitions: &[TopicPartition],
+        wanted: usize,
+    ) -> ServiceResult<(Lease, usize)> {
+        let batch_bytes = self.read_bytes(partitions.iter().copied());
+        let connection = cx.connection.as_ref();
+        let reserved = self
+            .memory
+            .reserve(connection, batch_bytes, wanted, Instant::now());
+        reserved.await.ok_or_else(no_memory)
+    }
+
     /// Waits until the last stable offset of a partition at `leader` exceeds its `from`. May return
     /// before that and before `wait` has passed, for example if the leader changes or fails.
     ///
@@ -291,17 +307,12 @@ impl Service {
 
     /// Reads from the replicas on the broker `replica`.
     async fn fetch_at(&self, replica: BrokerId, fetch: Fetch, patience: Patience) -> Fetched {
-        if replica == self.id {
-            return self.fetch_here(&fetch).await;
-        }
-
         let timeout = self.fetch_timeout(&fetch, patience.has_responded);
         let wanted = fetch.partitions.iter();
         let partitions: Vec<_> = wanted.map(|wanted| wanted.partition).collect();
-        let request = Request::Fetch(fetch);
-        let send = |timeout| self.ask_peer(replica, &request, Bytes::new(), timeout);
+        let send = |timeout| self.ask_within(replica, fetch, timeout);
 
-        let response = if patience.is_last_replica {
+        let response = if patience.is_last_replica && replica != self.id {
             let is_in_sync = |image: &Image| {
                 let mut entries = partitions.iter().filter_map(|at| image.partition(*at));
                 image.is_alive(replica) && entries.any(|entry| entry.isr.contains(&replica))
@@ -312,8 +323,8 @@ impl Service {
             send(timeout).await
         };
 
-        let decoded = response.and_then(|(heads, body)| {
-            decode_fetched(replica, &partitions, heads, body)
+        let decoded = response.and_then(|reply| {
+            split_pages(replica, &partitions, reply)
                 .ok_or_else(|| unavailable(format!("broker {replica} returned a malformed page")))
         });
 
@@ -344,31 +355,31 @@ impl Service {
     }
 }
 
-/// Decodes another broker's response to a fetch into one result for each partition: a page (the
-/// records read from that partition) or an error. Returns `None` if the response is malformed.
-fn decode_fetched(
+/// Splits the reply to a fetch into one result for each partition. Returns `None` if it is malformed.
+fn split_pages(
     replica: BrokerId,
     partitions: &[TopicPartition],
-    heads: Vec<FetchedPartition>,
-    mut body: Bytes,
+    WithBatches(heads, batches): WithBatches<Vec<FetchedPartition>>,
 ) -> Option<Fetched> {
-    let decode = |(index, head): FetchedPartition| {
+    let mut batches = batches.into_iter();
+    let page = |(index, head): FetchedPartition| {
         let partition = partitions.get(index)?.partition;
         let head = match head {
             Ok(head) => head,
             Err(problem) => return Some((index, Err(ServiceError(problem)))),
         };
 
-        // `body` contains the batches of all pages, in the same order as `heads`. The next
-        // `head.bytes` bytes belong to this page.
-        if head.bytes > body.len() {
-            return None;
+        let mut own = Vec::new();
+        let mut bytes_left = head.bytes;
+        while bytes_left > 0 {
+            let batch = batches.next()?;
+            bytes_left = bytes_left.checked_sub(batch.bytes().len())?;
+            own.push(batch);
         }
-        let batches = split_batches(body.split_to(head.bytes))?;
-        Some((index, Ok(Page::of(partition, replica, head, batches))))
+        Some((index, Ok(Page::of(partition, replica, head, own))))
     };
 
-    heads.into_iter().map(decode).collect()
+    heads.into_iter().map(page).collect()
 }
 
 /// Returns a hash of the reader's consumer id or group id. The hash is used to choose a replica, so

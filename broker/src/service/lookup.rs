@@ -7,16 +7,18 @@
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, internal, unavailable, unreadable};
-use crate::service::memory::{Lease, no_memory};
+use crate::service::memory::Lease;
+use crate::service::router::Operation;
+use crate::service::router::reply::WithBatches;
 use crate::service::topics::Topic;
 use crate::store::{IndexError, StoreError};
 use bytes::Bytes;
+use futures::TryFutureExt;
 use futures::future::try_join_all;
 use pubsub_core::feature::Feature;
-use pubsub_core::ids::{BrokerId, Offset, TopicId, TopicPartition};
+use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
 use pubsub_core::lookup::{Located, check_key};
-use pubsub_core::partition::{ReplicaView, Role};
-use pubsub_core::peer::Request;
+use pubsub_core::peer::request::{LookUp, ReadRecord};
 use pubsub_core::quota::Rate;
 use pubsub_core::record::{Batch, BatchBuilder, FRAME_BYTES, HEADER_BYTES};
 use pubsub_core::wire::error::ProblemCode;
@@ -66,10 +68,10 @@ impl Service {
             .await?;
         self.admit_read(cx, std::slice::from_ref(&topic), Instant::now())
             .await?;
-        let key = Arc::<[u8]>::from(key);
+
         let until = Instant::now() + RETRY_FOR;
         let found = loop {
-            match self.newest_record(cx, &topic, &key).await {
+            match self.newest_record(cx, &topic, key).await {
                 Err(error)
                     if is_transient(&error) && Instant::now() < until && !self.is_stopping() => {}
                 result => break result?,
@@ -107,41 +109,33 @@ impl Service {
         &self,
         cx: &Context,
         topic: &Topic,
-        key: &Arc<[u8]>,
+        key: &[u8],
     ) -> ServiceResult<Option<Found>> {
         let mut led = BTreeMap::<BrokerId, Vec<u32>>::new();
-        for (partition, entry) in (0..).zip(&topic.entry.partitions) {
-            led.entry(entry.leader.ok_or_else(|| no_leader(partition))?)
-                .or_default()
-                .push(partition);
+        for partition in 0..topic.partitions() {
+            let leader = self.leader_of(topic.partition(partition)?)?;
+            led.entry(leader).or_default().push(partition);
         }
-        let searches = led
-            .into_iter()
-            .map(|(leader, partitions)| self.look_up_at(leader, topic, partitions, key));
+        let searches = led.into_iter().map(|(leader, partitions)| {
+            let search = LookUp {
+                topic: topic.id,
+                partition_count: topic.partitions(),
+                partitions,
+                key: Bytes::copy_from_slice(key),
+            };
+            self.ask(leader, search)
+                .map_ok(move |found| found.zip(Some(leader)))
+        });
         let newest = try_join_all(searches).await?.into_iter().flatten().max();
         let Some((located, leader)) = newest.filter(|(located, _)| !located.is_tombstone) else {
             return Ok(None);
         };
+
         let at = topic.partition(located.partition)?;
-        let offset = located.offset;
-        let reserved = self.memory.reserve(
-            cx.connection.as_ref(),
-            self.read_bytes([at]),
-            1,
-            Instant::now(),
-        );
-        let (lease, _) = reserved.await.ok_or_else(no_memory)?;
-        let batch = if leader == self.id {
-            self.read_record_here(at, offset).await?
-        } else {
-            let request = Request::ReadRecord(at, offset);
-            let ((), body) = self
-                .ask_peer(leader, &request, Bytes::new(), PEER_TIMEOUT)
-                .await?;
-            Batch::decode(body)
-                .map_err(|error| internal("decode another broker's record", &error))?
-        };
-        if batch.records().next().and_then(|record| record.key) != Some(&key[..]) {
+        let (lease, _) = self.reserve_read(cx, &[at], 1).await?;
+        let WithBatches((), mut batches) = self.ask(leader, ReadRecord(at, located.offset)).await?;
+        let batch = batches.pop().ok_or_else(|| replaced(at))?;
+        if batch.records().next().and_then(|record| record.key) != Some(key) {
             return Err(replaced(at));
         }
         Ok(Some(Found {
@@ -151,98 +145,15 @@ impl Service {
         }))
     }
 
-    async fn look_up_at(
-        &self,
-        leader: BrokerId,
-        topic: &Topic,
-        partitions: Vec<u32>,
-        key: &Arc<[u8]>,
-    ) -> ServiceResult<Option<(Located, BrokerId)>> {
-        let partition_count = topic.partitions();
-        let found = if leader == self.id {
-            self.look_up_here(topic.id, partition_count, &partitions, key)
-                .await?
-        } else {
-            let request = Request::LookUp {
-                topic: topic.id,
-                partition_count,
-                partitions,
-            };
-            self.ask_peer(leader, &request, Bytes::copy_from_slice(key), PEER_TIMEOUT)
-                .await?
-                .0
-        };
-        Ok(found.map(|located| (located, leader)))
-    }
-
-    /// Returns the location of a key's newest record in `partitions`, which this broker must lead.
-    /// The caller has already authorized the lookup.
-    pub(super) async fn look_up_here(
-        &self,
-        topic: TopicId,
-        partition_count: u32,
-        partitions: &[u32],
-        key: &Arc<[u8]>,
-    ) -> ServiceResult<Option<Located>> {
-        // Reject the lookup if the topic has more partitions than the requesting broker knows of.
-        // That broker would not search the new partitions, and could miss the key's newest record.
-        let known = Topic::of(&*self.image().await?, topic);
-        if !known.is_some_and(|known| {
-            known.entry.config.compact && known.partitions() <= partition_count
-        }) {
-            return Err(unavailable(
-                "a change to the topic has not reached every broker yet; try again",
-            ));
-        }
-        let until = Instant::now() + LEADER_TIMEOUT;
-        let searches = partitions.iter().map(|partition| {
-            self.look_up_in(
-                TopicPartition {
-                    topic,
-                    partition: *partition,
-                },
-                key,
-                until,
-            )
-        });
-        Ok(try_join_all(searches).await?.into_iter().flatten().max())
-    }
-
     async fn look_up_in(
         &self,
         at: TopicPartition,
         key: &Arc<[u8]>,
         until: Instant,
     ) -> ServiceResult<Option<Located>> {
-        let mut views = self
-            .broker
-            .view(at)
-            .ok_or_else(|| no_leader(at.partition))?;
-        let (epoch, acked_end) = {
-            let view = views.borrow();
-            (view.leader_epoch, view.acked_end)
-        };
-        // Confirm that this broker is still the leader, and wait until the high watermark covers
-        // all acknowledged records. The high watermark can be too low on a former leader, and on a
-        // leader that has only just taken over.
-        let is_complete = |view: &ReplicaView| {
-            view.role == Role::Leader
-                && view.leader_epoch == epoch
-                && view.high_watermark >= acked_end
-        };
-        let is_current = self
-            .broker
-            .inner
-            .replicas
-            .confirm(at, epoch, LEADER_TIMEOUT)
-            .await
-            && matches!(
-                tokio::time::timeout_at(until, views.wait_for(is_complete)).await,
-                Ok(Ok(_))
-            );
-        if !is_current {
-            return Err(no_leader(at.partition));
-        }
+        let views = self.broker.view(at).ok_or_else(|| self.no_leader(at))?;
+        self.confirmed_view(at, Offset::MAX, until).await?;
+
         let store = &self.broker.inner.store;
         store
             .find_key(at, &views, key, until)
@@ -264,55 +175,76 @@ impl Service {
                 .partition(partition)
             })
     }
-
-    /// Returns a record that [`Service::look_up_here`] found, as an uncompressed batch. The caller
-    /// has already reserved memory for the record.
-    pub(super) async fn read_record_here(
-        &self,
-        at: TopicPartition,
-        offset: Offset,
-    ) -> ServiceResult<Batch> {
-        let view = self.broker.online_view(at);
-        if !view.is_some_and(|view| (view.log_start..view.high_watermark).contains(&offset)) {
-            return Err(replaced(at));
-        }
-        let batches =
-            self.broker
-                .read(at, offset, offset + 1, 1)
-                .await
-                .map_err(|error| match error {
-                    StoreError::UnknownPartition { .. } | StoreError::Closed => replaced(at),
-                    other => unreadable(&other),
-                })?;
-        let batch = batches.first().ok_or_else(|| replaced(at))?;
-        let record = batch
-            .records()
-            .find(|record| record.offset == offset)
-            .ok_or_else(|| replaced(at))?;
-        self.broker.count_read(1);
-        if batch.count() == 1 {
-            return Ok(batch.clone());
-        }
-        let mut alone = BatchBuilder::new();
-        alone.push(record.key, record.headers, record.kind, record.value);
-        alone
-            .build(offset, batch.leader_epoch(), record.timestamp_ms)
-            .map_err(|error| internal("copy a record", &error))
-    }
 }
 
 fn is_transient(error: &ServiceError) -> bool {
     error.0.status == 503 && error.code() != ProblemCode::Overloaded
 }
 
-fn no_leader(partition: u32) -> ServiceError {
-    let detail = format!(
-        "partition {partition} has no leader that can reach its in-sync replicas, and the key may be there; try again"
-    );
-    unavailable(detail).partition(partition)
-}
-
 fn replaced(at: TopicPartition) -> ServiceError {
     unavailable("the key's record was replaced or deleted while it was read; try again")
         .partition(at.partition)
+}
+
+impl Operation for LookUp {
+    type Reply = Option<Located>;
+    const TIMEOUT: Duration = PEER_TIMEOUT;
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let topic = self.topic;
+        // Reject the lookup if the topic has more partitions than the requesting broker knows of.
+        // That broker would not search the new partitions, and could miss the key's newest record.
+        let known = Topic::of(&*service.image().await?, topic);
+        if !known.is_some_and(|known| {
+            known.entry.config.compact && known.partitions() <= self.partition_count
+        }) {
+            return Err(unavailable(
+                "a change to the topic has not reached every broker yet; try again",
+            ));
+        }
+
+        let key = Arc::from(&self.key[..]);
+        let until = Instant::now() + LEADER_TIMEOUT;
+        let search =
+            |partition| service.look_up_in(TopicPartition { topic, partition }, &key, until);
+        let found = try_join_all(self.partitions.into_iter().map(search)).await?;
+        Ok(found.into_iter().flatten().max())
+    }
+}
+
+impl Operation for ReadRecord {
+    /// One uncompressed batch, which has only that record.
+    type Reply = WithBatches<()>;
+    const TIMEOUT: Duration = PEER_TIMEOUT;
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let Self(at, offset) = self;
+        let view = service.broker.online_view(at);
+        if !view.is_some_and(|view| (view.log_start..view.high_watermark).contains(&offset)) {
+            return Err(replaced(at));
+        }
+        let batches = service
+            .broker
+            .read(at, offset, offset + 1, 1)
+            .await
+            .map_err(|error| match error {
+                StoreError::UnknownPartition { .. } | StoreError::Closed => replaced(at),
+                other => unreadable(&other),
+            })?;
+        let batch = batches.first().ok_or_else(|| replaced(at))?;
+        let record = batch
+            .records()
+            .find(|record| record.offset == offset)
+            .ok_or_else(|| replaced(at))?;
+        service.broker.count_read(1);
+        if batch.count() == 1 {
+            return Ok(WithBatches((), vec![batch.clone()]));
+        }
+        let mut alone = BatchBuilder::new();
+        alone.push(record.key, record.headers, record.kind, record.value);
+        alone
+            .build(offset, batch.leader_epoch(), record.timestamp_ms)
+            .map(|batch| WithBatches((), vec![batch]))
+            .map_err(|error| internal("copy a record", &error))
+    }
 }

@@ -17,7 +17,7 @@ use pubsub_core::mirror::wire::{
     ITEMS_MAX, ListedTopic, Listing, ModeChanges, ModesChanged, Outcome, TopicSettings,
 };
 use pubsub_core::mirror::{CopyStatus, Status};
-use pubsub_core::partition::{ReplicaView, Role};
+use pubsub_core::partition::ReplicaView;
 use pubsub_core::peer::Change;
 use pubsub_core::wire::error::Detail;
 use std::time::Duration;
@@ -148,9 +148,11 @@ async fn admit(service: &Service, items: usize) -> ServiceResult<()> {
 /// then applied the mode that `image` has for the topic.
 fn leader_view(service: &Service, image: &Image, at: TopicPartition) -> ServiceResult<ReplicaView> {
     let epoch = image.partition(at).map(|entry| entry.leader_epoch);
-    let view = service.broker.online_view(at);
-    view.filter(|view| view.role == Role::Leader && Some(view.leader_epoch) == epoch)
-        .ok_or_else(no_leader)
+    let view = service.led_view(at)?;
+    if Some(view.leader_epoch) != epoch {
+        return Err(service.no_leader(at));
+    }
+    Ok(view)
 }
 
 /// Leaves out the place of an invalid value, because the user did not write the request.
@@ -162,10 +164,6 @@ fn outcome<T>(result: ServiceResult<T>) -> Outcome<T> {
         }
         Detail::Text(text) | Detail::Topic { message: text, .. } => text.clone(),
     })
-}
-
-fn no_leader() -> ServiceError {
-    unavailable("the partition has no leader that is ready")
 }
 
 fn invalid(message: impl Into<String>) -> ServiceError {

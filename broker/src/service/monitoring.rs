@@ -3,10 +3,10 @@
 use crate::cluster::broker::Broker;
 use crate::metrics::{CauseLabel, GroupLabel, PartitionLabel, StateLabel};
 use crate::net::expiry::Expiry;
-use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::ServiceResult;
-use crate::service::mirror;
+use crate::service::router::Operation;
+use crate::service::{Service, mirror};
 use pubsub_core::access::GRANTS_MAX;
 use pubsub_core::control::Status;
 use pubsub_core::control::image::Image;
@@ -17,7 +17,7 @@ use pubsub_core::ids::{BrokerId, GroupId, TopicName, TopicPartition};
 use pubsub_core::limits::{DELAY_WAITING_MAX, METADATA_BYTES_MAX};
 use pubsub_core::memory::{Priority, Share};
 use pubsub_core::partition::{ReplicaView, Role};
-use pubsub_core::peer::Request;
+use pubsub_core::peer::request;
 use pubsub_core::pool::Pool;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -34,10 +34,6 @@ const LAGS_SHOWN_MAX: usize = 50;
 /// The maximum number of partitions for which last stable offset metrics are exported. Only
 /// partitions with an open transaction have these metrics.
 const UNSTABLE_SHOWN_MAX: usize = 1_000;
-
-/// Timeout for another broker to report its load. It is short because users watch the load
-/// interactively.
-const WITHIN: Duration = Duration::from_millis(700);
 
 /// The maximum number of groups whose session expiry times `Monitor::leases` reports.
 const GROUPS_SHOWN_MAX: usize = 64;
@@ -73,30 +69,6 @@ pub(crate) struct GroupLag {
     topic: String,
     /// Records that the group has not processed.
     lag: u64,
-}
-
-pub(super) fn own_load(service: &Service) -> Load {
-    let inner = &service.broker.inner;
-    let store = inner.store.stats();
-    let coordinated = inner.groups.coordinated();
-    let lags = inner.lags.lock().expect("no holder of this lock panics");
-    let shown = lags
-        .iter()
-        .filter(|lag| lag.records > 0 && coordinated.contains(&lag.coordinated_in));
-    let lags = shown.take(LAGS_SHOWN_MAX).map(|lag| GroupLag {
-        group_id: lag.group.to_string(),
-        topic: lag.topic.to_string(),
-        lag: lag.records,
-    });
-    Load {
-        uptime_ms: u64::try_from(inner.started.elapsed().as_millis()).unwrap_or(u64::MAX),
-        records_published: inner.metrics.records_published.get(),
-        records_read: inner.metrics.records_read.get(),
-        file_bytes: store.file_bytes + store.wal_bytes,
-        free_bytes: store.free_bytes,
-        free_bytes_min: store.free_bytes_min,
-        lags: lags.collect(),
-    }
 }
 
 /// Access to monitoring data. The data names every topic and group, so it is only for callers who
@@ -196,11 +168,7 @@ impl Monitor<'_> {
     /// # Errors
     /// 503 if it does not respond in time.
     pub(crate) async fn load_of(&self, id: BrokerId) -> ServiceResult<Load> {
-        if id == self.0.id {
-            Ok(own_load(self.0))
-        } else {
-            self.0.query_peer(id, &Request::Load, WITHIN).await
-        }
+        self.0.ask(id, request::Load).await
     }
 
     /// Returns the broker's metrics in the Prometheus text format.
@@ -534,4 +502,34 @@ fn show_unstable(broker: &Broker, image: &Image, views: &BTreeMap<TopicPartition
 
 fn gauge(number: impl TryInto<i64>) -> i64 {
     number.try_into().unwrap_or(i64::MAX)
+}
+
+impl Operation for request::Load {
+    type Reply = Load;
+    /// Short, because users watch the load interactively.
+    const TIMEOUT: Duration = Duration::from_millis(700);
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let inner = &service.broker.inner;
+        let store = inner.store.stats();
+        let coordinated = inner.groups.coordinated();
+        let lags = inner.lags.lock().expect("no holder of this lock panics");
+        let shown = lags
+            .iter()
+            .filter(|lag| lag.records > 0 && coordinated.contains(&lag.coordinated_in));
+        let lags = shown.take(LAGS_SHOWN_MAX).map(|lag| GroupLag {
+            group_id: lag.group.to_string(),
+            topic: lag.topic.to_string(),
+            lag: lag.records,
+        });
+        Ok(Load {
+            uptime_ms: u64::try_from(inner.started.elapsed().as_millis()).unwrap_or(u64::MAX),
+            records_published: inner.metrics.records_published.get(),
+            records_read: inner.metrics.records_read.get(),
+            file_bytes: store.file_bytes + store.wal_bytes,
+            free_bytes: store.free_bytes,
+            free_bytes_min: store.free_bytes_min,
+            lags: lags.collect(),
+        })
+    }
 }

@@ -5,22 +5,19 @@ use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{ServiceResult, topic_not_found, unreadable};
 use crate::service::fetch::{Cursor, Reading, WAIT_MAX, candidates, nobody};
+use crate::service::router::Operation;
 use crate::service::topics::Topic;
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use pubsub_core::isolation::Isolation;
 use pubsub_core::partition::Epochs;
+use pubsub_core::peer::Start;
 use pubsub_core::peer::messages::PartitionEnds;
-use pubsub_core::peer::{Request, Start};
+use pubsub_core::peer::request::{ListEpochs, ListOffset, SearchTime};
 use pubsub_core::record::timestamps::{TimeQuery, Timestamped};
 use pubsub_core::wire::moment::{Unit, time_meant};
-use std::ops::Range;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Timeout for another broker to resolve a start position.
-const WITHIN: Duration = Duration::from_millis(2_000);
-/// Timeout for another broker to search by timestamp.
-const SEARCH_WITHIN: Duration = Duration::from_secs(20);
 /// Pause before the replicas are queried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The error message for an invalid start position. It lists the accepted forms.
@@ -94,7 +91,7 @@ impl Service {
     /// directs the read to that replica, which then need not ask the leader again.
     ///
     /// # Errors
-    /// See [`Service::offset_here`] and [`Service::find_offset`].
+    /// See [`Service::find_offset`].
     pub(crate) async fn resolve_for(
         &self,
         reading: &mut Reading<'_>,
@@ -103,7 +100,7 @@ impl Service {
         start: Start,
     ) -> ServiceResult<Offset> {
         let (offset, replica) = match (reading.only_here, reading.newest) {
-            (true, true) => (self.offset_here(tp, start).await?, self.id),
+            (true, true) => (ListOffset(tp, start).run(self).await?, self.id),
             (true, false) => (self.offset_without_catching_up(tp, start).await?, self.id),
             (false, _) => self.resolve(topic, tp.partition, start, false).await?,
         };
@@ -115,25 +112,7 @@ impl Service {
         Ok(offset)
     }
 
-    /// Resolves a start position to an offset on this broker's replica.
-    ///
-    /// # Errors
-    /// 503 if this broker has no online replica, 500 if the replica can't be read.
-    pub(crate) async fn offset_here(
-        &self,
-        tp: TopicPartition,
-        start: Start,
-    ) -> ServiceResult<Offset> {
-        // A follower or a new leader may not know yet that the newest records are committed. The
-        // reader would then start before records that were acknowledged before its request.
-        if depends_on_end(start) {
-            self.broker.ends().catch_up(tp).await;
-        }
-
-        self.offset_without_catching_up(tp, start).await
-    }
-
-    /// Like [`Service::offset_here`], but uses the high watermark that the replica has now.
+    /// Resolves a start position with the high watermark that this broker's replica has now.
     async fn offset_without_catching_up(
         &self,
         tp: TopicPartition,
@@ -205,7 +184,7 @@ impl Service {
                 entry.leader.filter(|_| by_leader),
                 self.turn(),
             ) {
-                match self.offset_at(replica, tp, start).await {
+                match self.ask(replica, ListOffset(tp, start)).await {
                     Ok(offset) => return Ok((offset, replica)),
                     Err(error) => refused = error,
                 }
@@ -311,32 +290,8 @@ impl Service {
             .broker
             .online_view(at)
             .is_some_and(|here| here.high_watermark >= offsets.end);
-        if is_here || view.leader == self.id {
-            return self.search_time_here(at, offsets, query).await;
-        }
-        let request = Request::SearchTime(at, offsets, query);
-        self.query_peer(view.leader, &request, SEARCH_WITHIN).await
-    }
-
-    /// Like [`Service::search_time`], but searches the range `offsets` in this broker's replica.
-    /// Fails if the replica's high watermark is below the end of that range.
-    pub(super) async fn search_time_here(
-        &self,
-        at: TopicPartition,
-        offsets: Range<Offset>,
-        query: TimeQuery,
-    ) -> ServiceResult<Option<Timestamped>> {
-        let here = self
-            .broker
-            .online_view(at)
-            .filter(|here| here.high_watermark >= offsets.end);
-        here.ok_or_else(|| nobody(at.partition))?;
-        self.broker
-            .inner
-            .store
-            .search_time(at, offsets, query)
-            .await
-            .map_err(|error| unreadable(&error))
+        let replica = if is_here { self.id } else { view.leader };
+        self.ask(replica, SearchTime(at, offsets, query)).await
     }
 
     /// Returns the leader epoch of a partition's first record. If the partition is empty, returns
@@ -355,7 +310,7 @@ impl Service {
             return Ok(leader_epoch);
         }
         let first = self
-            .epoch_starts(view)
+            .ask(view.leader, ListEpochs(view.ends.partition))
             .await?
             .into_iter()
             .rfind(|(_, start)| *start <= log_start);
@@ -389,54 +344,56 @@ impl Service {
         if epoch >= leader_epoch {
             return Ok((epoch == leader_epoch).then_some((epoch, acked_end)));
         }
-        let epochs = Epochs::new(self.epoch_starts(view).await?);
+        let epochs = Epochs::new(
+            self.ask(view.leader, ListEpochs(view.ends.partition))
+                .await?,
+        );
         Ok(Some(
             epochs
                 .newest_up_to(epoch, acked_end)
                 .unwrap_or((epoch, log_start)),
         ))
     }
+}
 
-    async fn epoch_starts(&self, view: &LeaderView) -> ServiceResult<Vec<(LeaderEpoch, Offset)>> {
-        match view.leader == self.id {
-            true => self.epochs_here(view.ends.partition).await,
-            false => {
-                self.query_peer(
-                    view.leader,
-                    &Request::ListEpochs(view.ends.partition),
-                    WITHIN,
-                )
-                .await
-            }
+impl Operation for ListOffset {
+    type Reply = Offset;
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let Self(tp, start) = self;
+        // A follower or a new leader may not know yet that the newest records are committed. The
+        // reader would then start before records that were acknowledged before its request.
+        if depends_on_end(start) {
+            service.broker.ends().catch_up(tp).await;
         }
-    }
 
-    /// Returns where each leader epoch begins in this broker's replica.
-    pub(super) async fn epochs_here(
-        &self,
-        at: TopicPartition,
-    ) -> ServiceResult<Vec<(LeaderEpoch, Offset)>> {
-        self.broker
-            .inner
-            .store
-            .epochs(at)
-            .await
-            .map_err(|error| unreadable(&error))
+        service.offset_without_catching_up(tp, start).await
     }
+}
 
-    async fn offset_at(
-        &self,
-        replica: BrokerId,
-        at: TopicPartition,
-        start: Start,
-    ) -> ServiceResult<Offset> {
-        match replica == self.id {
-            true => self.offset_here(at, start).await,
-            false => {
-                self.query_peer(replica, &Request::ListOffset(at, start), WITHIN)
-                    .await
-            }
+impl Operation for SearchTime {
+    type Reply = Option<Timestamped>;
+    const TIMEOUT: Duration = Duration::from_secs(20);
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let Self(at, offsets, query) = self;
+        let here = service.broker.online_view(at);
+        if here.is_none_or(|here| here.high_watermark < offsets.end) {
+            return Err(nobody(at.partition));
         }
+
+        let store = &service.broker.inner.store;
+        let found = store.search_time(at, offsets, query).await;
+        found.map_err(|error| unreadable(&error))
+    }
+}
+
+impl Operation for ListEpochs {
+    type Reply = Vec<(LeaderEpoch, Offset)>;
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let epochs = service.broker.inner.store.epochs(self.0).await;
+        epochs.map_err(|error| unreadable(&error))
     }
 }
 

@@ -458,10 +458,6 @@ impl Service {
         }))
     }
 
-    pub(super) fn leader(&self, at: TopicPartition) -> Option<BrokerId> {
-        self.broker.image()?.partition(at)?.leader
-    }
-
     /// Stores a batch of delayed records in `__later`, after checking that the caller may publish
     /// to `topic`.
     ///

@@ -6,16 +6,16 @@ use crate::service::context::Context;
 use crate::service::error::{
     ServiceError, ServiceResult, append, past_the_end, refusal, unavailable,
 };
+use crate::service::router::Operation;
 use crate::service::topics::Topic;
-use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt};
-use pubsub_core::control::check_owner;
-use pubsub_core::control::kafka_settings;
+use pubsub_core::control::{check_owner, kafka_settings};
 use pubsub_core::feature::Feature;
 use pubsub_core::group::requests;
-use pubsub_core::ids::{LeaderEpoch, Offset, TopicPartition};
-use pubsub_core::partition::{AppendError, ReplicaView, Role};
-use pubsub_core::peer::{Request, Start};
+use pubsub_core::ids::{Offset, TopicPartition};
+use pubsub_core::partition::{AppendError, ReplicaView};
+use pubsub_core::peer::Start;
+use pubsub_core::peer::request::{DropCached, Purge};
 use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::moment::{Unit, time_meant};
 use pubsub_core::wire::purge::{PurgeRequest, Purged};
@@ -216,105 +216,15 @@ impl Service {
         before: Option<Offset>,
         deadline: Instant,
     ) -> ServiceResult<Offset> {
-        let leader = self.leader(partition).ok_or_else(|| no_leader(partition))?;
-        if leader == self.id {
-            return self.purge_here(partition, before, deadline).await;
-        }
+        let leader = self.leader_of(partition)?;
         let timeout = deadline.saturating_duration_since(Instant::now());
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-        self.query_peer(
-            leader,
-            &Request::Purge {
-                partition,
-                before,
-                timeout_ms,
-            },
-            timeout + PEER_WAIT,
-        )
-        .await
-    }
-
-    /// Purges a partition that this broker leads. The caller has already authorized the request.
-    pub(super) async fn purge_here(
-        &self,
-        partition: TopicPartition,
-        before: Option<Offset>,
-        deadline: Instant,
-    ) -> ServiceResult<Offset> {
-        let led = self
-            .broker
-            .online_view(partition)
-            .filter(|view| view.role == Role::Leader);
-        let ReplicaView {
-            leader_epoch: epoch,
-            acked_end,
-            ..
-        } = led.ok_or_else(|| no_leader(partition))?;
-
-        let topic = Topic::of(&*self.image().await?, partition.topic);
-        if topic.is_some_and(|topic| !topic.entry.mirroring.accepts_state(None)) {
-            return Err(append(&AppendError::ReadOnly, partition.partition));
-        }
-        // The high watermark can be too low on a former leader, or on a leader that has just taken
-        // over. So confirm that this broker still leads. Then wait until its high watermark covers
-        // all acknowledged records.
-        let timeout = deadline.saturating_duration_since(Instant::now());
-        if !self
-            .broker
-            .inner
-            .replicas
-            .confirm(partition, epoch, timeout)
-            .await
-        {
-            return Err(no_leader(partition));
-        }
-        let needed = before.map_or(acked_end, |before| before.min(acked_end));
-        let view = self
-            .await_as_leader(partition, epoch, deadline, |view| {
-                view.high_watermark >= needed
-            })
-            .await;
-        let ReplicaView {
-            log_start,
-            high_watermark,
-            log_end,
-            ..
-        } = view.ok_or_else(|| no_leader(partition))?;
-        let start = before.unwrap_or(high_watermark).max(log_start);
-        if start > high_watermark {
-            let detail = format!(
-                "offset {start} is above the high watermark {high_watermark}; nothing was deleted"
-            );
-            return Err(past_the_end(detail, partition.partition, log_end));
-        }
-        self.broker.trim(partition, epoch, start).await;
-        let view = self
-            .await_as_leader(partition, epoch, deadline, |view| {
-                view.low_watermark >= start
-            })
-            .await;
-        let start = view
-            .ok_or_else(|| unconfirmed().partition(partition.partition))?
-            .low_watermark;
-        self.drop_cached(partition).await;
-        Ok(start)
-    }
-
-    /// Waits until the partition's state satisfies `fits`. Returns `None` at the deadline, or once
-    /// this broker no longer leads the partition in `epoch`.
-    pub(super) async fn await_as_leader(
-        &self,
-        partition: TopicPartition,
-        epoch: LeaderEpoch,
-        deadline: Instant,
-        fits: impl Fn(&ReplicaView) -> bool,
-    ) -> Option<ReplicaView> {
-        let leads = |view: &ReplicaView| view.role == Role::Leader && view.leader_epoch == epoch;
-        let mut views = self.broker.view(partition)?;
-        let found =
-            tokio::time::timeout_at(deadline, views.wait_for(|view| !leads(view) || fits(view)))
-                .await;
-        Some(found.ok()?.ok()?.clone()).filter(leads)
+        let purge = Purge {
+            partition,
+            before,
+            timeout_ms,
+        };
+        self.ask_within(leader, purge, timeout + PEER_WAIT).await
     }
 
     /// Instructs the brokers without a replica of the partition to drop its records from their
@@ -327,12 +237,11 @@ impl Service {
         let Some(entry) = image.partition(partition) else {
             return;
         };
-        let request = Request::DropCached(partition);
         let others = image
             .live_brokers()
             .filter(|id| !entry.replicas.contains(id));
         // Errors are ignored. If a broker does not respond, its cached records soon expire anyway.
-        join_all(others.map(|id| self.query_peer::<()>(id, &request, PEER_WAIT))).await;
+        self.survey(others.collect(), DropCached(partition)).await;
     }
 }
 
@@ -358,12 +267,54 @@ fn partly_purged(purged: usize, failed: usize, error: &ServiceError) -> ServiceE
     ServiceError::new(ProblemCode::OutcomeUnknown, detail)
 }
 
-fn no_leader(partition: TopicPartition) -> ServiceError {
-    let detail = "the partition has no leader that can reach its in-sync replicas, so nothing was deleted; try again";
-    unavailable(detail).partition(partition.partition)
-}
-
 fn unconfirmed() -> ServiceError {
     let detail = "not all replicas confirmed the deletion in time, and it may or may not last; repeat the request";
     ServiceError::new(ProblemCode::OutcomeUnknown, detail)
+}
+
+impl Operation for Purge {
+    /// The first retained offset.
+    type Reply = Offset;
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let at = self.partition;
+        let deadline = Instant::now() + Duration::from_millis(self.timeout_ms);
+
+        // A freeze raises the leader epoch, so the mode holds for as long as this epoch does.
+        let epoch = service.led_view(at)?.leader_epoch;
+        let topic = Topic::of(&*service.image().await?, at.topic);
+        if topic.is_some_and(|topic| !topic.entry.mirroring.accepts_state(None)) {
+            return Err(append(&AppendError::ReadOnly, at.partition));
+        }
+
+        let end = self.before.unwrap_or(Offset::MAX);
+        let view = service.confirmed_view(at, end, deadline).await?;
+        let high_watermark = view.high_watermark;
+        let start = self.before.unwrap_or(high_watermark).max(view.log_start);
+        if start > high_watermark {
+            let detail = format!(
+                "offset {start} is above the high watermark {high_watermark}; nothing was deleted"
+            );
+            return Err(past_the_end(detail, at.partition, view.log_end));
+        }
+
+        service.broker.trim(at, epoch, start).await;
+        let is_deleted = |view: &ReplicaView| view.low_watermark >= start;
+        let view = service
+            .await_as_leader(at, epoch, deadline, is_deleted)
+            .await;
+        let view = view.ok_or_else(|| unconfirmed().partition(at.partition))?;
+        service.drop_cached(at).await;
+        Ok(view.low_watermark)
+    }
+}
+
+impl Operation for DropCached {
+    type Reply = ();
+    const TIMEOUT: Duration = PEER_WAIT;
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        service.pages.drop_partition(self.0);
+        Ok(())
+    }
 }

@@ -3,19 +3,16 @@
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, unavailable};
-use futures::future::join_all;
+use crate::service::router::Operation;
 use pubsub_core::control::image::Image;
 use pubsub_core::control::rebalance::{self, Sizes};
 use pubsub_core::ids::{BrokerId, TopicPartition};
-use pubsub_core::peer::Request;
+use pubsub_core::peer::request::ReplicaSizes;
 use pubsub_core::wire::rebalance::RebalancePlan;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Timeout for a broker to report its replica sizes.
-const SIZES_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of replicas whose sizes one broker reports. Only the largest replicas are
 /// included. The limit keeps the response within the maximum size of a message between brokers.
 pub(super) const SIZES_MAX: usize = 20_000;
@@ -64,44 +61,33 @@ impl Service {
     /// Returns the replica sizes that each broker reports. Brokers that do not respond are left
     /// out.
     pub(super) async fn sizes_by_broker(&self, image: &Image) -> BTreeMap<BrokerId, Sizes> {
-        let others: Vec<BrokerId> = image
-            .brokers
-            .keys()
-            .copied()
-            .filter(|id| *id != self.id && image.is_alive(*id))
-            .collect();
-        let request = Request::ReplicaSizes;
-        let requests: Vec<_> = others
-            .iter()
-            .map(|id| self.query_peer::<Vec<(TopicPartition, u64)>>(*id, &request, SIZES_TIMEOUT))
-            .collect();
-        let responses = join_all(requests).await;
-
-        let mut reported = BTreeMap::from([(self.id, Sizes::from_iter(self.sizes_here()))]);
-        for (id, response) in others.into_iter().zip(responses) {
-            if let Ok(sizes) = response {
-                reported.insert(id, Sizes::from_iter(sizes));
-            }
-        }
-        reported
+        let brokers = image.brokers.keys().copied();
+        let alive = brokers.filter(|id| *id == self.id || image.is_alive(*id));
+        let replies = self.survey(alive.collect(), ReplicaSizes).await.into_iter();
+        replies
+            .map(|(id, sizes)| (id, Sizes::from_iter(sizes)))
+            .collect()
     }
+}
 
-    /// Returns the sizes of the replicas that are placed on this broker.
-    pub(super) fn sizes_here(&self) -> Vec<(TopicPartition, u64)> {
-        let Some(image) = self.broker.image() else {
-            return Vec::new();
+impl Operation for ReplicaSizes {
+    type Reply = Vec<(TopicPartition, u64)>;
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let Some(image) = service.broker.image() else {
+            return Ok(Vec::new());
         };
         let is_here = |at| {
             image
                 .partition(at)
-                .is_some_and(|entry| entry.replicas.contains(&self.id))
+                .is_some_and(|entry| entry.replicas.contains(&service.id))
         };
-        let sizes = self.broker.inner.store.sizes().into_iter();
+        let sizes = service.broker.inner.store.sizes().into_iter();
         let mut sizes: Vec<_> = sizes
             .filter(|(at, bytes)| *bytes > 0 && is_here(*at))
             .collect();
         sizes.sort_unstable_by_key(|(_, bytes)| Reverse(*bytes));
         sizes.truncate(SIZES_MAX);
-        sizes
+        Ok(sizes)
     }
 }

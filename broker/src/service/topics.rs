@@ -13,9 +13,8 @@ use pubsub_core::access::{Action, DEAD_LETTERS, What};
 use pubsub_core::control::image::{Image, TopicEntry};
 use pubsub_core::dedup::Layout;
 use pubsub_core::ids::{At, BrokerId, TopicId, TopicName, TopicPartition};
-use pubsub_core::peer::Request;
+use pubsub_core::peer::request::Describe;
 use pubsub_core::wire::error::ProblemCode;
-use serde::de::IgnoredAny;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -235,7 +234,7 @@ impl Service {
             && !is_forwarded
         {
             let described = self
-                .query_peer::<IgnoredAny>(controller, &Request::Describe(name.clone()), IMAGE_WAIT)
+                .ask_other(controller, Describe(name.clone()), IMAGE_WAIT)
                 .await;
             if described.is_err_and(|error| error.code() == ProblemCode::TopicNotFound) {
                 return Err(topic_not_found(name.as_str()));

@@ -12,29 +12,27 @@ use std::ops::Range;
 use std::str::FromStr;
 use uuid::Uuid;
 
-/// A request about one topic's delayed records. It is sent to the leader of a partition of
-/// `__later`.
+/// Lists a topic's pending publishes without their records.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum DelayedQuery {
-    /// Lists the topic's pending publishes without their records. The response is a [`Summary`].
-    List {
-        /// Where the listing starts: a due time, and the offset at which a publish was first
-        /// stored.
-        from: (i64, Offset),
-        /// The maximum number of publishes to list.
-        limit: usize,
-    },
-    /// Reads the delayed publishes that were accepted at these offsets of the internal topic.
-    /// Returns a [`Found`] for each one that is still pending. The response body holds their
-    /// batches in the same order.
-    Read(Vec<Offset>),
-    /// Cancels the records with the given id, or all records if it is `None`. Returns
-    /// [`super::Cancelled`].
-    Cancel(Option<Uuid>),
-    /// Removes a mirror's publishes at these offsets of the internal topic, for the worker with the
-    /// given generation.
-    Discard(u64, Vec<Offset>),
+pub struct List {
+    /// Where the listing starts: a due time, and the offset at which a publish was first stored.
+    pub from: (i64, Offset),
+    /// The maximum number of publishes to list.
+    pub limit: usize,
 }
+
+/// Reads the publishes that were accepted at these offsets of `__later`, and are still pending.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Read(pub Vec<Offset>);
+
+/// Cancels the records with the given id, or all records if it is `None`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Cancel(pub Option<Uuid>);
+
+/// Removes a mirror's publishes at these offsets of `__later`, for the worker with the given
+/// generation.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Discard(pub u64, pub Vec<Offset>);
 
 /// A topic's pending delayed records in one partition of `__later`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,7 +66,7 @@ pub struct Listed {
     pub bytes: u32,
 }
 
-/// One pending publish of delayed records, in the response to `DelayedQuery::Read`.
+/// One pending publish of delayed records, in the response to `Read`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found {
     /// The offset at which the publish was first stored in the internal topic. See
@@ -106,14 +104,14 @@ impl Cursor {
 
     /// Returns the query for partition `source` of `__later`. The query lists the candidates for
     /// the page of `limit` records that starts at this cursor.
-    pub fn query(self, source: u32, limit: u32) -> DelayedQuery {
+    pub fn query(self, source: u32, limit: u32) -> List {
         let from = match source.cmp(&self.source) {
             std::cmp::Ordering::Less => (self.due_ms.saturating_add(1), 0),
             std::cmp::Ordering::Equal => (self.due_ms, self.origin),
             std::cmp::Ordering::Greater => (self.due_ms, 0),
         };
         // One extra entry shows whether another page follows.
-        DelayedQuery::List {
+        List {
             from,
             limit: if limit == 0 { 0 } else { limit as usize + 1 },
         }

@@ -4,7 +4,7 @@ mod crashes;
 mod growth;
 mod world;
 
-use super::listing::{Cursor, DelayedQuery, plan};
+use super::listing::{Cursor, List, plan};
 use super::records::Schedule::{After, At};
 use super::*;
 use world::{TOPIC, World, filler, numbered, target};
@@ -321,11 +321,9 @@ fn pages_of_any_size_list_each_record_once_in_order_while_records_are_moved() {
         let mut next = Some(Cursor::START);
         let mut listed = Vec::new();
         while let Some(from) = next {
-            let summary = |(source, world): (u32, &World)| match from.query(source, limit) {
-                DelayedQuery::List { from, limit } => {
-                    world.later.pending().summary(TOPIC, from, limit)
-                }
-                other => panic!("{other:?}"),
+            let summary = |(source, world): (u32, &World)| {
+                let List { from, limit } = from.query(source, limit);
+                world.later.pending().summary(TOPIC, from, limit)
             };
             let summaries: Vec<_> = (0..).zip(&sources).map(summary).collect();
             assert_eq!(summaries.iter().map(|it| it.count).sum::<u64>(), 36);

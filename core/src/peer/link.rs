@@ -51,7 +51,7 @@ pub enum Kind {
     /// internal topic for delayed records. The request names that partition, its leader epoch and
     /// the target topic. The response is an `Option` of the count.
     Delayed = 9,
-    /// A [`crate::peer::Request`], such as a fetch or a proposed metadata change. The type of the
+    /// A [`super::request::Request`], such as a fetch or a proposed metadata change. The type of the
     /// response depends on the request.
     Rpc = 10,
 }

@@ -1,15 +1,15 @@
 //! Giving up corrupt data: the files of a replaced volume, and batches of internal topics of which
 //! no replica has an intact copy. Both are decided by reading the other replicas now.
 
-use crate::cluster::copies::{split_batches, stored_at};
+use crate::cluster::copies::stored_at;
 use crate::service::Service;
-use crate::service::backup::records::page_at;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, internal, unavailable, unreadable};
+use crate::service::router::reply::WithBatches;
 use crate::store::Copies;
-use bytes::Bytes;
 use pubsub_core::control::image::PartitionEntry;
 use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
+use pubsub_core::peer::request::ExportRecords;
 use pubsub_core::record::Batch;
 use pubsub_core::repair::fitted;
 use pubsub_core::wire::error::ProblemCode;
@@ -58,7 +58,7 @@ pub(crate) struct LostRange {
 
 /// What the replicas have from some offset on.
 enum Found {
-    Intact { batches: Bytes, end: Offset },
+    Intact { batches: Vec<Batch>, end: Offset },
     Lost { end: Offset },
 }
 
@@ -208,12 +208,12 @@ impl Service {
         replica: BrokerId,
         partition: TopicPartition,
     ) -> ServiceResult<()> {
-        let page = |from| page_at(self, replica, partition, from, PAGE_BYTES);
-        let (first, _) = page(0).await?;
+        let page = |from| self.ask(replica, ExportRecords(partition, from, PAGE_BYTES));
+        let WithBatches(first, _) = page(0).await?;
         let mut at = first.next;
         let mut stalls = 0;
         while at < first.log_end {
-            let (head, _) = page(at).await?;
+            let WithBatches(head, _) = page(at).await?;
             if head.next == at {
                 stalls += 1;
                 if stalls > STALLS_MAX {
@@ -231,7 +231,9 @@ impl Service {
         partition: TopicPartition,
         entry: &PartitionEntry,
     ) -> ServiceResult<Vec<Range<Offset>>> {
-        let (log, _) = page_at(self, self.id, partition, Offset::MAX, PAGE_BYTES).await?;
+        let WithBatches(log, _) = self
+            .ask(self.id, ExportRecords(partition, Offset::MAX, PAGE_BYTES))
+            .await?;
         let mut lost = Vec::new();
         let mut at = log.log_start;
         while at < log.high_watermark {
@@ -258,8 +260,11 @@ impl Service {
 
         let mut end = Offset::MAX;
         for replica in replicas {
-            match page_at(self, replica, partition, from, PAGE_BYTES).await {
-                Ok((head, batches)) if head.next > from => {
+            match self
+                .ask(replica, ExportRecords(partition, from, PAGE_BYTES))
+                .await
+            {
+                Ok(WithBatches(head, batches)) if head.next > from => {
                     return Ok(Found::Intact {
                         batches,
                         end: head.next,
@@ -293,8 +298,8 @@ impl Service {
                 .ok_or_else(|| unavailable(format!("broker {replica} does not respond")))?;
             if let Some(batch) = stored.into_iter().next().and_then(fit) {
                 return Ok(Found::Intact {
-                    batches: batch.bytes().clone(),
                     end: batch.end_offset(),
+                    batches: vec![batch],
                 });
             }
         }
@@ -317,9 +322,7 @@ impl Service {
         let fetch = |from: Offset| async move {
             let epoch = epochs.iter().rfind(|(_, start)| *start <= from);
             match (self.find_copy(partition, entry, from).await, epoch) {
-                (Ok(Found::Intact { batches, .. }), _) => {
-                    split_batches(batches).unwrap_or_default()
-                }
+                (Ok(Found::Intact { batches, .. }), _) => batches,
                 (Ok(Found::Lost { end }), Some((epoch, _))) => {
                     let first = Batch::gaps(from..end).take(1);
                     first.map(|gap| gap.placed(from, *epoch, 0)).collect()

@@ -3,21 +3,20 @@
 
 use crate::cluster::delayed::{Led, delay_topic_name};
 use crate::service::Service;
-use crate::service::describe::describe_partitions;
 use crate::service::error::{ServiceError, ServiceResult, topic_not_found, unavailable};
 use bytes::Bytes;
 use futures::future::join_all;
 use pubsub_core::control::image::{Image, TopicEntry};
 use pubsub_core::delay::partition_of;
 use pubsub_core::ids::{BrokerId, LeaderEpoch, TopicId, TopicName, TopicPartition};
-use pubsub_core::peer::Request;
 use pubsub_core::peer::link::Kind;
-use pubsub_core::wire::admin::{PartitionDescription, TopicDescription};
+use pubsub_core::peer::request::Describe;
+use pubsub_core::wire::admin::PartitionDescription;
 use pubsub_core::wire::error::ProblemCode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The timeout for a leader to report the state of its partitions.
+/// The timeout for a leader to count pending publishes.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(1_000);
 
 /// Asks the leader of every partition to confirm that the partition is empty. Returns the leader
@@ -152,14 +151,7 @@ async fn said(
     topic: TopicId,
     entry: &TopicEntry,
 ) -> Vec<PartitionDescription> {
-    if broker == service.id {
-        return describe_partitions(service, topic, entry);
-    }
-    let request = Request::Describe(entry.name.clone());
-    let described = service
-        .query_peer::<TopicDescription>(broker, &request, QUERY_TIMEOUT)
-        .await
-        .ok();
+    let described = service.ask(broker, Describe(entry.name.clone())).await.ok();
     described
         .filter(|described| described.id == topic)
         .map(|described| described.partitions)

@@ -1,20 +1,21 @@
 //! Export and import of delayed records that are not due yet.
 
 use super::{
-    COMMIT_WAIT, FORWARD_WAIT, allow_export, import_topic, internal_topic, invalid, local_view,
-    may_read, other_leader, retriable, settled_view,
+    COMMIT_WAIT, FORWARD_WAIT, import_topic, invalid, local_view, may_read, partition_of_cursor,
+    retriable, settled_view,
 };
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, unavailable, unreadable};
+use crate::service::router::Operation;
 use pubsub_core::backup;
 use pubsub_core::backup::{DelayedImport, DelayedPage, ImportError, split_cursor};
 use pubsub_core::delay::partition_of;
-use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::limits::{DELAY_TOPIC, LOAD_BYTES_MAX};
-use pubsub_core::peer::Request;
+use pubsub_core::peer::request::ExportDelayed;
 use pubsub_core::quota::Rate;
 use pubsub_core::wire::error::ProblemCode;
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// Returns one page of the delayed records that the caller may read.
@@ -23,21 +24,13 @@ pub(crate) async fn export(
     cx: &Context,
     cursor: u64,
 ) -> ServiceResult<DelayedPage> {
-    let (partition, from) = split_cursor(cursor);
-    allow_export(service).await?;
+    let partition = partition_of_cursor(service, DELAY_TOPIC, cursor).await?;
     service.admit_read(cx, &[], Instant::now()).await?;
-    let Some(topic) = internal_topic(service, DELAY_TOPIC).await? else {
+    let Some(partition) = partition else {
         return Ok(DelayedPage::default());
     };
-    let partition = TopicPartition { topic, partition };
-    let mut page = match other_leader(service, partition, cx).await? {
-        Some(leader) => {
-            service
-                .query_peer(leader, &Request::ExportDelayed(cursor), FORWARD_WAIT)
-                .await?
-        }
-        None => page(service, partition, from).await?,
-    };
+
+    let mut page = service.ask_leader(partition, ExportDelayed(cursor)).await?;
     page.added
         .retain(|delayed| may_read(&cx.principal, &delayed.topic));
     page.deliveries
@@ -46,37 +39,6 @@ pub(crate) async fn export(
         service.charge(cx, &delayed.topic, Rate::Read, delayed.batch.len());
     }
     Ok(page)
-}
-
-async fn page(
-    service: &Service,
-    partition: TopicPartition,
-    from: Offset,
-) -> ServiceResult<DelayedPage> {
-    let end = settled_view(service, partition).await?.high_watermark;
-    let mut batches = Vec::new();
-    if from < end {
-        let read = service
-            .broker
-            .read(partition, from, end, LOAD_BYTES_MAX)
-            .await;
-        batches = read.map_err(|error| unreadable(&error))?;
-    }
-    let view = local_view(service, partition)?;
-    if batches.is_empty() && from.max(view.log_start) < view.high_watermark {
-        return Err(unavailable(
-            "the delayed records changed while the broker was reading them for a backup; \
-            no data was lost: repeat the request",
-        ));
-    }
-    let image = service.image().await?;
-    let name_of = |id| image.topics.get(&id).map(|topic| topic.name.to_string());
-    Ok(backup::delayed_page(
-        partition.partition,
-        &batches,
-        view.log_start..view.high_watermark,
-        name_of,
-    ))
 }
 
 /// Stores exported delayed records.
@@ -113,7 +75,48 @@ pub(crate) async fn import(
         // both cases as success.
         Err(error) if error.code() == ProblemCode::DuplicateSequence => {}
         Err(error) if error.0.next_sequence.is_some_and(|next| next >= end) => {}
-        Err(error) => return Err(retriable(error).partition(to.partition)),
+        Err(error) => {
+            let source = delays.partition(partition_of(to))?;
+            return Err(retriable(service, source, error).partition(to.partition));
+        }
     }
     Ok(())
+}
+
+impl Operation for ExportDelayed {
+    type Reply = DelayedPage;
+    const TIMEOUT: Duration = FORWARD_WAIT;
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let Some(partition) = partition_of_cursor(service, DELAY_TOPIC, self.0).await? else {
+            return Ok(DelayedPage::default());
+        };
+        service.led_view(partition)?;
+
+        let (_, from) = split_cursor(self.0);
+        let end = settled_view(service, partition).await?.high_watermark;
+        let mut batches = Vec::new();
+        if from < end {
+            let read = service
+                .broker
+                .read(partition, from, end, LOAD_BYTES_MAX)
+                .await;
+            batches = read.map_err(|error| unreadable(&error))?;
+        }
+        let view = local_view(service, partition)?;
+        if batches.is_empty() && from.max(view.log_start) < view.high_watermark {
+            return Err(unavailable(
+                "the delayed records changed while the broker was reading them for a backup; \
+            no data was lost: repeat the request",
+            ));
+        }
+        let image = service.image().await?;
+        let name_of = |id| image.topics.get(&id).map(|topic| topic.name.to_string());
+        Ok(backup::delayed_page(
+            partition.partition,
+            &batches,
+            view.log_start..view.high_watermark,
+            name_of,
+        ))
+    }
 }

@@ -1,21 +1,22 @@
 //! Export and import of committed offsets and of the state of queues.
 
 use super::{
-    COMMIT_WAIT, FORWARD_WAIT, allow_export, import_topic, internal_topic, invalid, local_view,
-    may_read, other_leader, settled_view,
+    COMMIT_WAIT, FORWARD_WAIT, import_topic, invalid, local_view, may_read, partition_of_cursor,
+    settled_view,
 };
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, unavailable, unreadable};
 use crate::service::redrive::too_many_ranges;
-use pubsub_core::backup::{Progress, ProgressPage, split_cursor};
+use crate::service::router::Operation;
+use pubsub_core::backup::{Progress, ProgressPage};
 use pubsub_core::feature::Feature;
 use pubsub_core::group::coordinator::Groups;
 use pubsub_core::group::redrive::TooManyRanges;
 use pubsub_core::group::requests;
 use pubsub_core::ids::{GroupId, LeaderEpoch, TopicPartition};
 use pubsub_core::limits::{GROUPS_TOPIC, LOAD_BYTES_MAX};
-use pubsub_core::peer::Request;
+use pubsub_core::peer::request::ExportProgress;
 use pubsub_core::record::{Batch, ValueKind};
 use pubsub_core::wire::error::ProblemCode;
 use std::collections::BTreeMap;
@@ -76,22 +77,11 @@ pub(crate) async fn export(
     cx: &Context,
     cursor: u64,
 ) -> ServiceResult<ProgressPage> {
-    allow_export(service).await?;
-    let Some(topic) = internal_topic(service, GROUPS_TOPIC).await? else {
+    let Some(at) = partition_of_cursor(service, GROUPS_TOPIC, cursor).await? else {
         return Ok(ProgressPage::default());
     };
-    let partition = TopicPartition {
-        topic,
-        partition: split_cursor(cursor).0,
-    };
-    let mut page = match other_leader(service, partition, cx).await? {
-        Some(leader) => {
-            service
-                .query_peer(leader, &Request::ExportProgress(cursor), FORWARD_WAIT)
-                .await?
-        }
-        None => local_page(service, partition, cursor).await?,
-    };
+
+    let mut page = service.ask_leader(at, ExportProgress(cursor)).await?;
     page.progress.retain(|progress| {
         may_read(&cx.principal, &progress.topic)
             && cx.lists_progress(progress)
@@ -100,39 +90,6 @@ pub(crate) async fn export(
                 .as_ref()
                 .is_none_or(|group| cx.principal.may_see_group(group.as_str()))
     });
-    Ok(page)
-}
-
-/// Returns a page of a partition that this broker leads. One replay yields all of its pages.
-async fn local_page(
-    service: &Service,
-    at: TopicPartition,
-    cursor: u64,
-) -> ServiceResult<ProgressPage> {
-    let leader_epoch = local_view(service, at)?.leader_epoch;
-    let pages = &service.progress_pages;
-    if let Some(page) = pages.take(at.partition, leader_epoch, cursor) {
-        return Ok(page);
-    }
-
-    let replay_began = Instant::now();
-    let mut by_cursor = ProgressPage::all_from(replayed(service, at).await?, cursor);
-    let page = by_cursor
-        .remove(&cursor)
-        .expect("the first page always exists");
-
-    let owner = service.clone();
-    let expiry = tokio::spawn(async move {
-        tokio::time::sleep(KEPT_FOR).await;
-        owner.progress_pages.lock().remove(&at.partition);
-    });
-    let kept = Kept {
-        leader_epoch,
-        replay_began,
-        by_cursor,
-        _expiry: AbortOnDropHandle::new(expiry),
-    };
-    pages.keep(at.partition, kept);
     Ok(page)
 }
 
@@ -226,6 +183,44 @@ pub(crate) async fn import(
         .and_then(|imported| imported.map_err(|TooManyRanges| too_many_ranges()));
     cx.audit("group.import", &resource, imported.as_ref().err());
     imported
+}
+
+impl Operation for ExportProgress {
+    type Reply = ProgressPage;
+    const TIMEOUT: Duration = FORWARD_WAIT;
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let Self(cursor) = self;
+        let Some(at) = partition_of_cursor(service, GROUPS_TOPIC, cursor).await? else {
+            return Ok(ProgressPage::default());
+        };
+        let leader_epoch = service.led_view(at)?.leader_epoch;
+        let pages = &service.progress_pages;
+        if let Some(page) = pages.take(at.partition, leader_epoch, cursor) {
+            return Ok(page);
+        }
+
+        // One replay yields all pages of the partition.
+        let replay_began = Instant::now();
+        let mut by_cursor = ProgressPage::all_from(replayed(service, at).await?, cursor);
+        let page = by_cursor
+            .remove(&cursor)
+            .expect("the first page always exists");
+
+        let owner = service.clone();
+        let expiry = tokio::spawn(async move {
+            tokio::time::sleep(KEPT_FOR).await;
+            owner.progress_pages.lock().remove(&at.partition);
+        });
+        let kept = Kept {
+            leader_epoch,
+            replay_began,
+            by_cursor,
+            _expiry: AbortOnDropHandle::new(expiry),
+        };
+        pages.keep(at.partition, kept);
+        Ok(page)
+    }
 }
 
 #[cfg(test)]

@@ -7,14 +7,14 @@ use crate::cluster::groups::coordinator;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, unavailable};
-use futures::future::join_all;
+use crate::service::router::Operation;
 use pubsub_core::control::image::Image;
 use pubsub_core::feature::Feature;
 use pubsub_core::group::GroupDescription;
 use pubsub_core::ids::{BrokerId, GroupId, TopicId, TopicPartition};
 use pubsub_core::limits::GROUP_PARTITIONS;
-use pubsub_core::peer::Request;
 use pubsub_core::peer::messages::PartitionEnds;
+use pubsub_core::peer::request::GroupReports;
 use pubsub_core::wire::admin::GroupAssignment;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -109,13 +109,14 @@ impl Service {
         let coordinators: BTreeSet<BrokerId> = (0..GROUP_PARTITIONS)
             .filter_map(|partition| coordinator(image, partition))
             .collect();
-        let requests: Vec<_> = coordinators
-            .into_iter()
-            .map(|id| self.reports_from(id, image))
-            .collect();
-        let responses = join_all(requests).await;
+        let can_report = |id: &BrokerId| {
+            let entry = image.brokers.get(id);
+            *id == self.id || entry.is_some_and(|it| it.supports(Feature::GroupReports))
+        };
+        let asked = coordinators.into_iter().filter(can_report).collect();
+        let replies = self.survey(asked, GroupReports).await.into_values();
 
-        let reported: BTreeMap<_, _> = responses.into_iter().flatten().flatten().collect();
+        let reported: BTreeMap<_, _> = replies.flat_map(Arc::unwrap_or_clone).collect();
         let is_complete = (0..GROUP_PARTITIONS).all(|partition| reported.contains_key(&partition));
 
         let mut groups: Vec<GroupReport> = reported.into_values().flatten().collect();
@@ -127,31 +128,6 @@ impl Service {
             });
         }
         (groups, is_complete)
-    }
-
-    /// Returns a broker's reports, or `None` if it does not respond in time or its release is too
-    /// old to understand the request.
-    async fn reports_from(&self, id: BrokerId, image: &Image) -> Option<Reports> {
-        if id == self.id {
-            let reports = tokio::time::timeout(REPORT_TIMEOUT, self.report_groups()).await;
-            return reports.ok()?.ok().map(Arc::unwrap_or_clone);
-        }
-        if !image.brokers.get(&id)?.supports(Feature::GroupReports) {
-            return None;
-        }
-
-        let request = Request::GroupReports;
-        self.query_peer(id, &request, REPORT_TIMEOUT).await.ok()
-    }
-
-    /// Summarizes the groups that this broker coordinates.
-    ///
-    /// # Errors
-    /// 503 while this broker has no metadata.
-    pub(in crate::service) async fn report_groups(&self) -> ServiceResult<Arc<Reports>> {
-        self.image().await?;
-        let reports = self.group_reporter.next_report().await;
-        reports.ok_or_else(|| unavailable("this broker is stopping"))
     }
 }
 
@@ -232,4 +208,16 @@ impl GroupReport {
 
 fn name_of(image: &Image, topic: TopicId) -> Option<&str> {
     image.topics.get(&topic).map(|entry| entry.name.as_str())
+}
+
+impl Operation for GroupReports {
+    type Reply = Arc<Reports>;
+    const TIMEOUT: Duration = REPORT_TIMEOUT;
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        service.image().await?;
+        let next = tokio::time::timeout(REPORT_TIMEOUT, service.group_reporter.next_report());
+        let reports = next.await.ok().flatten();
+        reports.ok_or_else(|| unavailable("this broker cannot report its groups now"))
+    }
 }

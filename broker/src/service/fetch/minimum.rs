@@ -5,10 +5,12 @@ use super::rotation::{SLICE, Slot};
 use super::{Cursor, NETWORK_GRACE, Reading};
 use crate::service::Service;
 use crate::service::error::{ServiceResult, unreadable};
+use crate::service::router::Operation;
 use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
-use pubsub_core::peer::Request;
+use pubsub_core::peer::request::CountBytes;
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// An offset range for each of several partitions.
@@ -42,11 +44,8 @@ impl Reading<'_> {
             }
 
             for (replica, ranges) in uncounted {
-                let counted = self
-                    .service
-                    .count_bytes_at(replica, ranges, missing_bytes)
-                    .await;
-                let Ok(bytes) = counted else {
+                let count = CountBytes(ranges, missing_bytes);
+                let Ok(bytes) = self.service.ask(replica, count).await else {
                     // The bytes could not be counted, so stop waiting. The caller reads the records
                     // next, and reports an error if that read also fails.
                     return;
@@ -70,32 +69,13 @@ impl Reading<'_> {
     }
 }
 
-impl Service {
-    async fn count_bytes_at(
-        &self,
-        replica: BrokerId,
-        ranges: Ranges,
-        enough: u64,
-    ) -> ServiceResult<u64> {
-        if replica == self.id {
-            return self.count_bytes_here(ranges, enough).await;
-        }
+impl Operation for CountBytes {
+    type Reply = u64;
+    const TIMEOUT: Duration = NETWORK_GRACE;
 
-        let request = Request::CountBytes(ranges, enough);
-        self.query_peer(replica, &request, NETWORK_GRACE).await
-    }
-
-    /// Returns the approximate size in bytes of these offset ranges in this broker's replicas.
-    /// Stops counting at `enough`.
-    ///
-    /// # Errors
-    /// 500 if a replica cannot be read.
-    pub(in crate::service) async fn count_bytes_here(
-        &self,
-        ranges: Ranges,
-        enough: u64,
-    ) -> ServiceResult<u64> {
-        let store = &self.broker.inner.store;
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let Self(ranges, enough) = self;
+        let store = &service.broker.inner.store;
 
         let mut bytes = 0;
         for (at, offsets) in ranges {

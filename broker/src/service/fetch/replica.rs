@@ -1,10 +1,12 @@
 //! Reading this broker's own replicas, for its clients and for other brokers.
 
+use super::nobody;
 use super::rotation::FILL_TIME_MAX;
-use super::{Fetched, nobody};
 use crate::service::Service;
 use crate::service::error::{ServiceResult, unreadable};
 use crate::service::page::Page;
+use crate::service::router::Operation;
+use crate::service::router::reply::WithBatches;
 use crate::store::StoreError;
 use futures::StreamExt;
 use futures::future::join_all;
@@ -13,7 +15,7 @@ use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::isolation::{Aborted, Isolation};
 use pubsub_core::locality::may_wait_at_follower;
 use pubsub_core::partition::{ReplicaView, Role};
-use pubsub_core::peer::{Fetch, FetchPartition};
+use pubsub_core::peer::{Fetch, FetchPartition, FetchedPartition};
 use pubsub_core::record::Batch;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -25,37 +27,37 @@ struct Limit {
     bytes: usize,
 }
 
-impl Service {
-    /// Serves a fetch. The caller has authorized it and reserved its memory.
-    ///
-    /// # Cancel safety
-    /// This method is cancel safe, because it changes nothing.
-    pub(in crate::service) async fn fetch_here(&self, fetch: &Fetch) -> Fetched {
-        if fetch.newest {
+impl Operation for Fetch {
+    /// The partitions that were read, and their batches in the same order.
+    type Reply = WithBatches<Vec<FetchedPartition>>;
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        if self.newest {
             // A publisher may get its acknowledgement before a follower learns the new high
             // watermark. Ask the leader for the high watermark, so that the read does not miss
             // records that were just acknowledged.
             let reaches_end = |wanted: &&FetchPartition| {
-                let end = wanted.from.saturating_add(fetch.records_max.into());
-                let view = self.broker.view(wanted.partition);
-                view.is_some_and(|view| end >= fetch.readable_end(&view.borrow()))
+                let end = wanted.from.saturating_add(self.records_max.into());
+                let view = service.broker.view(wanted.partition);
+                view.is_some_and(|view| end >= self.readable_end(&view.borrow()))
             };
-            let near_end = fetch.partitions.iter().filter(reaches_end);
-            join_all(near_end.map(|wanted| self.broker.ends().catch_up(wanted.partition))).await;
+            let near_end = self.partitions.iter().filter(reaches_end);
+            join_all(near_end.map(|wanted| service.broker.ends().catch_up(wanted.partition))).await;
         }
 
-        if fetch.wait_ms > 0 {
-            self.await_change(fetch).await;
+        if self.wait_ms > 0 {
+            service.await_change(&self).await;
         }
 
         let mut left = Limit {
-            records: u64::from(fetch.records_max),
-            bytes: fetch.bytes_max,
+            records: u64::from(self.records_max),
+            bytes: self.bytes_max,
         };
         let started = Instant::now();
-        let mut fetched = Vec::new();
-        for (index, wanted) in fetch.partitions.iter().enumerate() {
-            let mut result = self.watermarks(wanted, fetch).await;
+        let mut heads = Vec::new();
+        let mut batches = Vec::new();
+        for (index, wanted) in self.partitions.iter().enumerate() {
+            let mut result = service.watermarks(wanted, &self).await;
             if let Ok(page) = &mut result
                 && left.bytes > 0
                 && page.from < page.readable_end
@@ -64,11 +66,13 @@ impl Service {
                     records: left.records,
                     bytes: left.bytes.min(wanted.bytes_max),
                 };
-                let read = self.read_page(fetch, wanted.partition, page, limit).await;
+                let read = service
+                    .read_page(&self, wanted.partition, page, limit)
+                    .await;
 
                 let (page_records, _) = page.size();
                 let records = page_records.min(left.records);
-                self.broker.count_read(records);
+                service.broker.count_read(records);
                 left.records -= records;
                 left.bytes = left.bytes.saturating_sub(page.bytes());
 
@@ -76,19 +80,23 @@ impl Service {
                     result = Err(error);
                 }
             }
-            fetched.push((index, result));
+            let head = result.as_ref().map(Page::head);
+            heads.push((index, head.map_err(|error| error.0.clone())));
+            batches.extend(result.into_iter().flat_map(|page| page.batches));
 
             // Stop early only after records have been read. A request for watermarks alone reads no
             // records, so it always gets a result for every partition.
-            let has_read = left.bytes < fetch.bytes_max;
+            let has_read = left.bytes < self.bytes_max;
             let is_full = left.records == 0 || left.bytes == 0;
             if has_read && (is_full || started.elapsed() > FILL_TIME_MAX) {
                 break;
             }
         }
-        fetched
+        Ok(WithBatches(heads, batches))
     }
+}
 
+impl Service {
     /// Returns whether the local replica is online, and `offset` is readable in it at the given
     /// isolation level.
     pub(super) fn has_readable(

@@ -1,10 +1,12 @@
 //! Reads the stored batches of many partitions for a mirror's worker.
 
-use super::{PEER_WAIT, admit, leader_view, no_leader, outcome};
+use super::{PEER_WAIT, admit, leader_view, outcome};
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, internal, topic_not_found, unavailable, unreadable};
-use crate::service::memory::{Lease, no_memory};
+use crate::service::memory::Lease;
+use crate::service::router::Operation;
+use crate::service::router::reply::Reply;
 use crate::service::topics::Topic;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -16,7 +18,8 @@ use pubsub_core::limits::POLL_BYTES_MAX;
 use pubsub_core::mirror::Mode;
 use pubsub_core::mirror::wire::{Export, Exported, Outcome, Position, WAIT_MS_MAX, frame, unframe};
 use pubsub_core::partition::ReplicaView;
-use pubsub_core::peer::{FetchPartition, Request};
+use pubsub_core::peer::FetchPartition;
+use pubsub_core::peer::request::ExportMirror;
 use pubsub_core::quota::Rate;
 use pubsub_core::record::{Batch, BatchError};
 use std::collections::BTreeMap;
@@ -84,7 +87,7 @@ async fn await_any_leader(
     let image = service.image().await?;
     let mut by_leader = BTreeMap::<BrokerId, Vec<FetchPartition>>::new();
     for position in positions {
-        let Ok((_, partition, leader)) = locate(&image, position) else {
+        let Ok((_, partition, leader)) = locate(service, &image, position) else {
             return Ok(());
         };
         by_leader.entry(leader).or_default().push(FetchPartition {
@@ -115,8 +118,11 @@ async fn read_once(
     let mut topics = BTreeMap::new();
     let mut by_leader: Vec<(BrokerId, Vec<Wanted>)> = Vec::new();
     for (index, position) in request.positions.iter().enumerate() {
-        pages.push((outcome(Err(no_leader())), Bytes::new()));
-        let (topic, at, leader) = match locate(&image, position) {
+        pages.push((
+            Err("the leader left out the partition".to_owned()),
+            Bytes::new(),
+        ));
+        let (topic, at, leader) = match locate(service, &image, position) {
             Ok(located) => located,
             Err(error) => {
                 pages[index].0 = outcome(Err(error));
@@ -138,17 +144,20 @@ async fn read_once(
         .iter()
         .flat_map(|(_, all)| all.iter().map(|(_, (at, _))| *at))
         .collect();
-    let wanted_bytes = request.bytes_max.min(quota_bytes);
-    let (lease, mut bytes_left) =
-        reserve(service, Some(cx), partitions.clone(), wanted_bytes).await?;
+    let (lease, mut bytes_left) = match request.bytes_max.min(quota_bytes).min(POLL_BYTES_MAX) {
+        0 => Default::default(),
+        wanted => service.reserve_read(cx, &partitions, wanted).await?,
+    };
 
     for (leader, wanted) in by_leader {
         let (indexes, positions): (Vec<_>, Vec<_>) = wanted.into_iter().unzip();
-        let read = read_at(service, leader, positions, bytes_left).await;
-        let read = read.unwrap_or_else(|error| {
-            let failed: Page = (outcome(Err(error)), Bytes::new());
-            vec![failed; indexes.len()]
-        });
+        let read = match service
+            .ask(leader, ExportMirror(positions, bytes_left))
+            .await
+        {
+            Ok(Pages(read)) => read,
+            Err(error) => vec![(outcome(Err(error)), Bytes::new()); indexes.len()],
+        };
         for (index, page) in indexes.into_iter().zip(read) {
             bytes_left = bytes_left.saturating_sub(page.1.len());
             pages[index] = page;
@@ -166,7 +175,11 @@ async fn read_once(
 /// The index of a position in the request, with its partition and offset.
 type Wanted = (usize, (TopicPartition, Offset));
 
-fn locate(image: &Image, position: &Position) -> ServiceResult<(Topic, TopicPartition, BrokerId)> {
+fn locate(
+    service: &Service,
+    image: &Image,
+    position: &Position,
+) -> ServiceResult<(Topic, TopicPartition, BrokerId)> {
     let name = &position.topic;
     let topic = image
         .topic_by_name(name)
@@ -180,76 +193,43 @@ fn locate(image: &Image, position: &Position) -> ServiceResult<(Topic, TopicPart
     }
 
     let at = topic.partition(position.partition)?;
-    let leader = image.partition(at).and_then(|entry| entry.leader);
-    Ok((topic, at, leader.ok_or_else(no_leader)?))
+    Ok((topic, at, service.leader_of(at)?))
 }
 
-/// Reserves memory for a response, and returns how many bytes of batches it may hold.
-async fn reserve(
-    service: &Service,
-    cx: Option<&Context>,
-    partitions: Vec<TopicPartition>,
-    wanted: usize,
-) -> ServiceResult<(Lease, usize)> {
-    if wanted == 0 {
-        return Ok((Lease::default(), 0));
+/// The page of each requested partition, in order.
+pub(in crate::service) struct Pages(pub(super) Vec<Page>);
+
+impl Reply for Pages {
+    type Head = ();
+
+    fn split(self) -> ((), Vec<Bytes>) {
+        ((), vec![frame(&self.0).into()])
     }
 
-    let connection = cx.and_then(|cx| cx.connection.as_ref());
-    let batch_bytes = service.read_bytes(partitions);
-    let wanted = wanted.min(POLL_BYTES_MAX);
-    let reserved = service
-        .memory
-        .reserve(connection, batch_bytes, wanted, Instant::now())
-        .await;
-    reserved.ok_or_else(no_memory)
-}
-
-pub(super) async fn read_at(
-    service: &Service,
-    leader: BrokerId,
-    positions: Vec<(TopicPartition, Offset)>,
-    bytes_max: usize,
-) -> ServiceResult<Vec<Page>> {
-    if leader == service.id {
-        return read_here(service, positions, bytes_max).await;
+    fn join((): (), body: Bytes) -> Option<Self> {
+        unframe(body).map(Self)
     }
-
-    let request = Request::ExportMirror(positions, bytes_max);
-    let ((), body) = service
-        .ask_peer::<()>(leader, &request, Bytes::new(), PEER_WAIT)
-        .await?;
-    unframe(body).ok_or_else(|| unavailable(format!("broker {leader} sent a malformed export")))
 }
 
-/// Responds to [`Request::ExportMirror`] with the encoded pages.
-pub(in crate::service) async fn serve(
-    service: &Service,
-    positions: Vec<(TopicPartition, Offset)>,
-    bytes_max: usize,
-) -> ServiceResult<Vec<u8>> {
-    let partitions = positions.iter().map(|(at, _)| *at).collect();
-    let (_lease, bytes_max) = reserve(service, None, partitions, bytes_max).await?;
-    Ok(frame(&read_here(service, positions, bytes_max).await?))
-}
+impl Operation for ExportMirror {
+    type Reply = Pages;
+    const TIMEOUT: Duration = PEER_WAIT;
 
-async fn read_here(
-    service: &Service,
-    positions: Vec<(TopicPartition, Offset)>,
-    mut bytes_left: usize,
-) -> ServiceResult<Vec<Page>> {
-    let image = service.image().await?;
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let Self(positions, mut bytes_left) = self;
+        let image = service.image().await?;
 
-    let mut pages = Vec::with_capacity(positions.len());
-    for (at, from) in positions {
-        let (head, body) = match page(service, &image, at, from, bytes_left).await {
-            Ok((head, body)) => (Ok(head), Bytes::from(body)),
-            Err(error) => (outcome(Err(error)), Bytes::new()),
-        };
-        bytes_left = bytes_left.saturating_sub(body.len());
-        pages.push((head, body));
+        let mut pages = Vec::with_capacity(positions.len());
+        for (at, from) in positions {
+            let (head, body) = match page(service, &image, at, from, bytes_left).await {
+                Ok((head, body)) => (Ok(head), Bytes::from(body)),
+                Err(error) => (outcome(Err(error)), Bytes::new()),
+            };
+            bytes_left = bytes_left.saturating_sub(body.len());
+            pages.push((head, body));
+        }
+        Ok(Pages(pages))
     }
-    Ok(pages)
 }
 
 /// Reads up to the last stable offset. Markers and aborted records are left out.

@@ -1,19 +1,18 @@
 //! Appends a source's batches to many partitions of mirrors.
 
-use super::{
-    COMMIT_WAIT, ITEMS_AT_ONCE, PEER_WAIT, admit_change, invalid, leader_view, no_leader, outcome,
-};
+use super::{COMMIT_WAIT, ITEMS_AT_ONCE, PEER_WAIT, admit_change, invalid, leader_view, outcome};
 use crate::service::Service;
 use crate::service::concurrency::concurrently;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, append as append_error, internal};
+use crate::service::router::Operation;
 use bytes::Bytes;
 use pubsub_core::backup::batches_to_import;
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::mirror::wire::{Extension, Import, Imported, unframe};
 use pubsub_core::partition::AppendError;
-use pubsub_core::peer::Request;
+use pubsub_core::peer::request::ImportMirror;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -48,61 +47,8 @@ async fn extend_at_leader(
 ) -> ServiceResult<Offset> {
     let topic = service.user_topic(cx, part.topic.as_str()).await?;
     let at = topic.partition(part.partition)?;
-    let leader = service.leader(at).ok_or_else(no_leader)?;
-    if leader == service.id {
-        return extend(service, at, part.extension, batches).await;
-    }
-
-    let request = Request::ImportMirror(at, part.extension);
-    let (end, _) = service
-        .ask_peer::<Offset>(leader, &request, batches, PEER_WAIT)
-        .await?;
-    Ok(end)
-}
-
-/// Extends a log that this broker leads, and returns its end once that is committed. If the log
-/// does not end at `extension.from`, it is left unchanged, so that an import can be repeated.
-pub(in crate::service) async fn extend(
-    service: &Service,
-    at: TopicPartition,
-    extension: Extension,
-    batches: Bytes,
-) -> ServiceResult<Offset> {
-    let generation = extension.generation;
-    let has_claim = move |image: &Image| {
-        let topic = image.topics.get(&at.topic);
-        topic.is_some_and(|topic| topic.mirroring.generation >= generation)
-    };
-    let image = service
-        .image_where(Instant::now() + CLAIM_WAIT, has_claim)
-        .await
-        .ok_or_else(no_leader)?;
-    let topic = image.topics.get(&at.topic);
-    if !topic.is_some_and(|topic| topic.mirroring.accepts_records(Some(generation))) {
-        return Err(append_error(&AppendError::ReadOnly, at.partition));
-    }
-
-    let view = leader_view(service, &image, at)?;
-    let deadline = Instant::now() + COMMIT_WAIT;
-    let continues = view.log_end == extension.from;
-    let mut end = view.log_end;
-    if continues && extension.next > end {
-        append(service, at, extension, batches).await?;
-        end = extension.next;
-    }
-
-    let epoch = view.leader_epoch;
-    service
-        .await_as_leader(at, epoch, deadline, move |view| view.high_watermark >= end)
-        .await
-        .ok_or_else(|| append_error(&AppendError::TimedOut, at.partition))?;
-
-    // A promotion raises the epoch, so this cannot delete anything afterwards.
-    if continues && extension.log_start > view.log_start {
-        let start = extension.log_start.min(end);
-        service.broker.trim(at, epoch, start).await;
-    }
-    Ok(end)
+    let import = ImportMirror(at, part.extension, batches);
+    service.ask_leader(at, import).await
 }
 
 async fn append(
@@ -128,4 +74,49 @@ async fn append(
     appended
         .map(drop)
         .map_err(|error| append_error(&error, at.partition))
+}
+
+impl Operation for ImportMirror {
+    /// The end of the log, once that is committed.
+    type Reply = Offset;
+    const TIMEOUT: Duration = PEER_WAIT;
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let Self(at, extension, batches) = self;
+        let generation = extension.generation;
+        let has_claim = move |image: &Image| {
+            let topic = image.topics.get(&at.topic);
+            topic.is_some_and(|topic| topic.mirroring.generation >= generation)
+        };
+        let image = service
+            .image_where(Instant::now() + CLAIM_WAIT, has_claim)
+            .await
+            .ok_or_else(|| service.no_leader(at))?;
+        let topic = image.topics.get(&at.topic);
+        if !topic.is_some_and(|topic| topic.mirroring.accepts_records(Some(generation))) {
+            return Err(append_error(&AppendError::ReadOnly, at.partition));
+        }
+
+        let view = leader_view(service, &image, at)?;
+        let deadline = Instant::now() + COMMIT_WAIT;
+        let continues = view.log_end == extension.from;
+        let mut end = view.log_end;
+        if continues && extension.next > end {
+            append(service, at, extension, batches).await?;
+            end = extension.next;
+        }
+
+        let epoch = view.leader_epoch;
+        service
+            .await_as_leader(at, epoch, deadline, move |view| view.high_watermark >= end)
+            .await
+            .ok_or_else(|| append_error(&AppendError::TimedOut, at.partition))?;
+
+        // A promotion raises the epoch, so this cannot delete anything afterwards.
+        if continues && extension.log_start > view.log_start {
+            let start = extension.log_start.min(end);
+            service.broker.trim(at, epoch, start).await;
+        }
+        Ok(end)
+    }
 }

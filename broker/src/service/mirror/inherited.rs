@@ -1,7 +1,6 @@
 //! Finds where mirrors end at their promotion, so that the readers of their sources can resume.
 
-use super::export::read_at;
-use super::no_leader;
+use super::export::Pages;
 use crate::service::Service;
 use crate::service::error::ServiceResult;
 use futures::future::join_all;
@@ -10,9 +9,10 @@ use pubsub_core::feature::Feature;
 use pubsub_core::ids::{BrokerId, Offset, TopicId, TopicName, TopicPartition};
 use pubsub_core::mirror::wire::{Action, ModeChange};
 use pubsub_core::mirror::{Inherited, Mode};
+use pubsub_core::peer::request::ExportMirror;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 /// How long each step may delay a promotion.
 const STEP_WAIT: Duration = Duration::from_secs(2);
@@ -68,10 +68,11 @@ pub(super) async fn prepare(
         let entry = &image.topics[&topic];
         let mut ends = Vec::new();
         for (partition, _) in (0..).zip(&entry.partitions) {
-            ends.push(match known.get(&TopicPartition { topic, partition }) {
+            let at = TopicPartition { topic, partition };
+            ends.push(match known.get(&at) {
                 Some(end) => *end,
                 None if is_forced => 0,
-                None => return Err(no_leader()),
+                None => return Err(service.no_leader(at)),
             });
         }
         all.insert(entry.name.clone(), Inherited { source, ends });
@@ -94,16 +95,13 @@ async fn log_ends(
 
     let mut reads = Vec::new();
     for (leader, positions) in &by_leader {
-        reads.push(timeout(
-            STEP_WAIT,
-            read_at(service, *leader, positions.clone(), 0),
-        ));
+        reads.push(service.ask_within(*leader, ExportMirror(positions.clone(), 0), STEP_WAIT));
     }
     let responses = join_all(reads).await;
 
     let mut ends = BTreeMap::new();
     for (positions, response) in by_leader.values().zip(responses) {
-        let Ok(Ok(pages)) = response else {
+        let Ok(Pages(pages)) = response else {
             continue;
         };
         for ((at, _), (head, _)) in positions.iter().zip(pages) {

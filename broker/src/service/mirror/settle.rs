@@ -3,15 +3,18 @@
 use super::{PEER_WAIT, admit_change};
 use crate::service::Service;
 use crate::service::context::Context;
+use crate::service::delayed::leader::settle_delayed;
 use crate::service::error::{ServiceError, ServiceResult, topic_not_found, unavailable};
 use crate::service::redrive::freeze;
+use crate::service::router::Operation;
 use futures::future::try_join_all;
 use pubsub_core::control::image::Image;
 use pubsub_core::group::{GroupError, requests};
-use pubsub_core::ids::{At, BrokerId, LeaderEpoch, TopicId, TopicPartition};
+use pubsub_core::ids::{BrokerId, LeaderEpoch, TopicPartition};
 use pubsub_core::limits::DELAY_TOPIC;
 use pubsub_core::mirror::wire::{Settle, Settled, UnfinishedRedrive};
-use pubsub_core::peer::Request;
+use pubsub_core::peer::request;
+use std::time::Duration;
 
 /// Partitions of the internal topics, each with its leader's epoch.
 type Terms = Vec<(TopicPartition, LeaderEpoch)>;
@@ -39,7 +42,7 @@ pub(crate) async fn settle(
     let mut queries = Vec::new();
     for broker in image.brokers.keys().copied() {
         if image.is_alive(broker) {
-            queries.push(settle_at(service, broker, image.at, topics.clone()));
+            queries.push(service.ask(broker, request::Settle(image.at, topics.clone())));
         }
     }
     let mut confirmed = Terms::new();
@@ -61,56 +64,6 @@ pub(crate) async fn settle(
     })
 }
 
-async fn settle_at(
-    service: &Service,
-    broker: BrokerId,
-    at: At,
-    topics: Vec<TopicId>,
-) -> ServiceResult<(Terms, Vec<UnfinishedRedrive>)> {
-    if broker == service.id {
-        return settle_here(service, at, topics).await;
-    }
-    service
-        .query_peer(broker, &Request::Settle(at, topics), PEER_WAIT)
-        .await
-}
-
-/// Settles the internal partitions that this broker leads. Returns them, and their groups' redrive
-/// steps that stay open.
-///
-/// The tasks of the coordinators and of the replicas apply a new image before their next request.
-/// Whatever they handle after these requests therefore sees the new modes.
-pub(in crate::service) async fn settle_here(
-    service: &Service,
-    at: At,
-    topics: Vec<TopicId>,
-) -> ServiceResult<(Terms, Vec<UnfinishedRedrive>)> {
-    let image = service.known_here(at).await?;
-    let led = terms(&image, Some(service.id));
-
-    let groups = &service.broker.inner.groups;
-    let settled = groups.ask_locally(requests::settle(topics.clone())).await;
-    let intents = settled.map_err(|error| match error {
-        GroupError::NotEmpty => unavailable("an open transaction has offsets of the topics"),
-        _ => leaders_changed(),
-    })?;
-
-    for term in led.clone() {
-        let topic = image.topics.get(&term.0.topic);
-        if topic.is_some_and(|topic| topic.name.as_str() == DELAY_TOPIC) {
-            service.settle_delayed(term, topics.clone()).await?;
-        }
-    }
-
-    let unfinished = freeze::complete_all(service, &image, intents).await;
-
-    let newest = service.image().await?;
-    if terms(&newest, Some(service.id)) != led {
-        return Err(leaders_changed());
-    }
-    Ok((led, unfinished))
-}
-
 /// Returns the partitions of the internal topics that `leader` leads, or all of them.
 fn terms(image: &Image, leader: Option<BrokerId>) -> Terms {
     image
@@ -123,4 +76,40 @@ fn terms(image: &Image, leader: Option<BrokerId>) -> Terms {
 
 fn leaders_changed() -> ServiceError {
     unavailable("a partition of an internal topic has no leader that is ready; try again")
+}
+
+impl Operation for request::Settle {
+    /// The internal partitions that the broker leads, and their redrive steps that stay open.
+    type Reply = (Terms, Vec<UnfinishedRedrive>);
+    const TIMEOUT: Duration = PEER_WAIT;
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let Self(at, topics) = self;
+        let image = service.known_here(at).await?;
+        let led = terms(&image, Some(service.id));
+
+        // The tasks of the coordinators and of the replicas apply a new image before their next
+        // request. Whatever they handle after these requests therefore sees the new modes.
+        let groups = &service.broker.inner.groups;
+        let settled = groups.ask_locally(requests::settle(topics.clone())).await;
+        let intents = settled.map_err(|error| match error {
+            GroupError::NotEmpty => unavailable("an open transaction has offsets of the topics"),
+            _ => leaders_changed(),
+        })?;
+
+        for term in led.clone() {
+            let topic = image.topics.get(&term.0.topic);
+            if topic.is_some_and(|topic| topic.name.as_str() == DELAY_TOPIC) {
+                settle_delayed(service, term, topics.clone()).await?;
+            }
+        }
+
+        let unfinished = freeze::complete_all(service, &image, intents).await;
+
+        let newest = service.image().await?;
+        if terms(&newest, Some(service.id)) != led {
+            return Err(leaders_changed());
+        }
+        Ok((led, unfinished))
+    }
 }

@@ -5,19 +5,19 @@ use super::holders;
 use crate::cluster::delayed::delay_topic_name;
 use crate::metrics::QuotaLabel;
 use crate::service::Service;
+use crate::service::error::ServiceResult;
+use crate::service::router::Operation;
 use futures::future::join_all;
 use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::control::image::Image;
-use pubsub_core::ids::TopicId;
-use pubsub_core::peer::Request;
+use pubsub_core::ids::{BrokerId, TopicId};
+use pubsub_core::peer::request::TenantUsage;
 use pubsub_core::quota::{EXCHANGE_MS, Held, Quota, Report};
 use pubsub_core::wire::tenants::Usage;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Timeout for another broker to report its usage.
-const REPORT_WAIT: Duration = Duration::from_millis(EXCHANGE_MS);
 /// The timeout for asking the schedulers of delayed records how many bytes are pending.
 const DELAYED_WAIT: Duration = Duration::from_millis(EXCHANGE_MS / 2);
 
@@ -34,12 +34,6 @@ impl Service {
             .and_then(|image| Some(image.tenant_partitions(image.tenants.get(name)?)));
         usage.partitions = partitions.unwrap_or(0);
         usage
-    }
-
-    /// Returns the tenants' usage on this broker.
-    pub(in crate::service) fn usage_report(&self) -> Report {
-        self.with_accounts(|accounts| accounts.ledger.report(accounts.now))
-            .unwrap_or_default()
     }
 
     /// Measures the tenants' usage on this broker, and fetches the usage reports of the other
@@ -69,22 +63,18 @@ impl Service {
             accounts.ledger.measure(accounts.now, held);
         });
         // Query the other brokers only if tenants exist. Older brokers do not support
-        // `Request::TenantUsage`, but tenants can be created only after every broker supports it.
+        // `TenantUsage`, but tenants can be created only after every broker supports it.
         let others = image
             .brokers
             .keys()
             .filter(|id| !image.tenants.is_empty() && **id != self.id && image.is_alive(**id));
-        let responses = join_all(others.map(
-            async |id| match self.query_peer(*id, &Request::TenantUsage, REPORT_WAIT).await {
-                Ok(report) => {
-                    _ = self.with_accounts(|accounts| accounts.ledger.merge(accounts.now, *id, report))
-                }
-                Err(error) => {
-                    tracing::debug!(broker = %id, %error, "a broker did not report its tenants' usage")
-                }
-            },
-        ))
-        .await;
+        let merge = async |id: &BrokerId| match self.ask(*id, TenantUsage).await {
+            Ok(report) => _ = self.with_accounts(|it| it.ledger.merge(it.now, *id, report)),
+            Err(error) => {
+                tracing::debug!(broker = %id, %error, "a broker did not report its tenants' usage")
+            }
+        };
+        let responses = join_all(others.map(merge)).await;
 
         let registered = image.brokers.keys().filter(|id| **id != self.id).count();
         let alive = responses.len();
@@ -173,5 +163,15 @@ impl Service {
                 }
             }
         }
+    }
+}
+
+impl Operation for TenantUsage {
+    type Reply = Report;
+    const TIMEOUT: Duration = Duration::from_millis(EXCHANGE_MS);
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let report = service.with_accounts(|accounts| accounts.ledger.report(accounts.now));
+        Ok(report.unwrap_or_default())
     }
 }

@@ -8,19 +8,15 @@ use super::admin::ABORT;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
-use futures::future::join_all;
+use crate::service::router::Operation;
 use pubsub_core::describe;
 use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
 use pubsub_core::partition::Role;
-use pubsub_core::peer::Request;
+use pubsub_core::peer::request::ListOpenTransactions;
 use pubsub_core::record::transaction::ProducerEpoch;
 use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::transactions::{HangingTransaction, TransactionDetail, TransactionList};
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
-
-/// Timeout for a leader to list its open transactions.
-const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An open transaction in one partition: the partition, the producer, and the offset of the
 /// transaction's first record in that partition.
@@ -114,7 +110,7 @@ impl Service {
         let at = self.topic(cx, name).await?.partition(partition)?;
         let open = match self.leader(at) {
             _ if !self.has_transactions() => Vec::new(),
-            Some(leader) => self.oldest_open_at(leader).await?,
+            Some(leader) => self.ask(leader, ListOpenTransactions).await?,
             None => return Err(unavailable("the partition has no leader")),
         };
         let Some((_, producer, _)) = open
@@ -134,19 +130,6 @@ impl Service {
             first_offset,
             producer,
         ))
-    }
-
-    /// Returns the oldest open transaction of each partition that this broker leads.
-    pub(in crate::service) fn oldest_open_here(&self) -> Vec<Open> {
-        let views = self.broker.inner.replicas.views();
-        let led = views.iter().filter(|(_, view)| view.role == Role::Leader);
-        led.filter_map(|(at, view)| {
-            let oldest = view
-                .open_transactions()
-                .min_by_key(|open| open.first_offset)?;
-            Some((*at, oldest.producer, oldest.first_offset))
-        })
-        .collect()
     }
 
     /// Returns the hanging transactions at these leaders, and the leaders that did not respond.
@@ -176,23 +159,25 @@ impl Service {
     }
 
     async fn oldest_open(&self, leaders: &BTreeSet<BrokerId>) -> (BTreeSet<Open>, Vec<BrokerId>) {
-        let responses = join_all(leaders.iter().map(|leader| self.oldest_open_at(*leader))).await;
-        let failed = leaders
-            .iter()
-            .zip(&responses)
-            .filter(|(_, response)| response.is_err());
-        let unreachable = failed.map(|(leader, _)| *leader).collect();
-        (
-            responses.into_iter().flatten().flatten().collect(),
-            unreachable,
-        )
+        let mut silent = Vec::from_iter(leaders.iter().copied());
+        let replies = self.survey(silent.clone(), ListOpenTransactions).await;
+        silent.retain(|leader| !replies.contains_key(leader));
+        (replies.into_values().flatten().collect(), silent)
     }
+}
 
-    async fn oldest_open_at(&self, leader: BrokerId) -> ServiceResult<Vec<Open>> {
-        if leader == self.id {
-            return Ok(self.oldest_open_here());
-        }
-        self.query_peer(leader, &Request::ListOpenTransactions, TIMEOUT)
-            .await
+impl Operation for ListOpenTransactions {
+    type Reply = Vec<Open>;
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let views = service.broker.inner.replicas.views();
+        let led = views.iter().filter(|(_, view)| view.role == Role::Leader);
+        let oldest = led.filter_map(|(at, view)| {
+            let oldest = view
+                .open_transactions()
+                .min_by_key(|open| open.first_offset)?;
+            Some((*at, oldest.producer, oldest.first_offset))
+        });
+        Ok(oldest.collect())
     }
 }

@@ -4,12 +4,13 @@ use super::admin::ABORT;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, append as append_error};
+use crate::service::router::Operation;
 use crate::service::topics::Topic;
 use pubsub_core::active_producers::ActiveProducer;
 use pubsub_core::group::transactions::State;
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::partition::AppendError;
-use pubsub_core::peer::Request;
+use pubsub_core::peer::request::ListProducers;
 use pubsub_core::record::transaction::{Marker, ProducerEpoch};
 use pubsub_core::wire::error::ProblemCode;
 use std::time::Duration;
@@ -33,36 +34,15 @@ impl Service {
         if forward {
             self.producers_at_leader(at).await
         } else {
-            self.producers_here(at).await
+            ListProducers(at).run(self).await
         }
-    }
-
-    pub(in crate::service) async fn producers_here(
-        &self,
-        at: TopicPartition,
-    ) -> ServiceResult<Vec<ActiveProducer>> {
-        let last_batches = self
-            .broker
-            .inner
-            .replicas
-            .producers(at)
-            .await
-            .ok_or_else(|| not_leader(at))?;
-        let view = self.broker.online_view(at).ok_or_else(|| not_leader(at))?;
-        let open = view
-            .open_transactions()
-            .map(|open| (open.producer, open.first_offset));
-        Ok(ActiveProducer::all(last_batches, open))
     }
 
     async fn producers_at_leader(&self, at: TopicPartition) -> ServiceResult<Vec<ActiveProducer>> {
         match self.leader(at) {
-            Some(leader) if leader == self.id => self.producers_here(at).await,
-            // Send the request only if the cluster has enabled transactions. Before that, the
-            // leader may run an older release that does not support `ListProducers`.
-            Some(leader) if self.has_transactions() => {
-                self.query_peer(leader, &Request::ListProducers(at), TIMEOUT)
-                    .await
+            // Until transactions are enabled, another broker may be too old for the request.
+            Some(leader) if leader == self.id || self.has_transactions() => {
+                self.ask(leader, ListProducers(at)).await
             }
             _ => Err(not_leader(at)),
         }
@@ -172,4 +152,21 @@ fn other_epoch() -> ServiceError {
         ProblemCode::ProducerFenced,
         "the producer's open transaction has another epoch",
     )
+}
+
+impl Operation for ListProducers {
+    type Reply = Vec<ActiveProducer>;
+    const TIMEOUT: Duration = TIMEOUT;
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let Self(at) = self;
+        let last_batches = service.broker.inner.replicas.producers(at).await;
+        let found = last_batches.zip(service.broker.online_view(at));
+        let (last_batches, view) = found.ok_or_else(|| not_leader(at))?;
+
+        let open = view
+            .open_transactions()
+            .map(|open| (open.producer, open.first_offset));
+        Ok(ActiveProducer::all(last_batches, open))
+    }
 }

@@ -113,7 +113,7 @@ impl Service {
         }
     }
 
-    pub(super) fn cut_off(&self) -> ServiceError {
+    pub(in crate::service) fn cut_off(&self) -> ServiceError {
         unavailable(format!(
             "broker {} is cut off from the cluster or its disk is stalled, so its data may be out of date; use \
              another broker",
