@@ -13,6 +13,7 @@ use crate::service::error::{
     ServiceError, ServiceResult, invalid_name, refusal, topic_not_found, unavailable,
 };
 use crate::service::router::Operation;
+use crate::service::router::attempts::{Attempts, Destination};
 use crate::service::topics::Topic;
 use commands::{command, repeatable};
 use pubsub_core::access;
@@ -34,9 +35,6 @@ use tokio::time::Instant;
 
 /// A worker reports every few seconds, which would flood the audit log.
 const MIRROR_REPORT: &str = "mirror.report";
-
-/// The delay before another attempt to reach the controller.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a broker that receives forwarded changes waits to become the controller, if it is not
 /// the controller yet. It probably soon will be, because the forwarding broker already considers it
@@ -231,11 +229,9 @@ impl Service {
         } else {
             deadline
         };
-        let mut may_be_applied = false;
+        let mut attempts = Attempts::new(Destination::Controller);
         loop {
-            if self.broker.has_lost_controller() {
-                return Err(final_error(self.cut_off(), may_be_applied));
-            }
+            attempts.require_contact(self)?;
 
             // Changes are forwarded one hop at most.
             let status = self.broker.status();
@@ -243,7 +239,7 @@ impl Service {
                 .controller
                 .filter(|id| *id != self.id && !cx.is_forwarded());
             let attempt = match forward_to {
-                _ if status.leading => self.propose(changes, deadline, &mut may_be_applied).await,
+                _ if status.leading => self.propose(changes, deadline, &mut attempts).await,
                 Some(controller) => self.forward(cx, controller, changes, deadline).await,
                 None => Err(unavailable(
                     "this broker does not know right now which broker is the cluster's controller",
@@ -254,7 +250,7 @@ impl Service {
                 Ok(results) => match &results[..] {
                     // If the request has only one change, treat that change's error as the error of
                     // the whole attempt, so that the retry logic below handles it.
-                    [Err(error)] if may_be_applied || is_transient(error) => error.clone(),
+                    [Err(error)] if attempts.may_be_applied || is_transient(error) => error.clone(),
                     _ => {
                         // Wait until this broker has the updated metadata, so that the client's
                         // next request sees the change.
@@ -262,16 +258,17 @@ impl Service {
                         if let Some(newest) = positions.max() {
                             self.known_here(newest).await?;
                         }
-                        return Ok(final_results(results, may_be_applied));
+                        let report = |it: ServiceResult<_>| it.map_err(|it| attempts.report(it));
+                        return Ok(results.into_iter().map(report).collect());
                     }
                 },
                 Err(error) => error,
             };
 
-            if !is_transient(&error) || Instant::now() + RETRY_PAUSE >= retry_until {
-                return Err(final_error(error, may_be_applied));
+            if !is_transient(&error) {
+                return Err(attempts.report(error));
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
+            attempts.pause(self, error, retry_until).await?;
         }
     }
 
@@ -393,7 +390,7 @@ impl Service {
         &self,
         changes: &[Change],
         deadline: Instant,
-        may_be_applied: &mut bool,
+        attempts: &mut Attempts,
     ) -> ServiceResult<Results> {
         let image = self.image().await?;
         let mut commands = Vec::with_capacity(changes.len());
@@ -418,12 +415,12 @@ impl Service {
         // just one change. Return them as errors that make the caller retry.
         let refusals = || outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
         if can_repeat && refusals().any(|refused| matches!(refused, Refusal::Unknown)) {
-            *may_be_applied = true;
+            attempts.may_be_applied = true;
             return Err(unavailable("the controller is changing"));
         }
         let deposed = refusals().find(|refused| matches!(refused, Refusal::NotController { .. }));
         if let Some(deposed) = deposed {
-            *may_be_applied |= outcomes.iter().any(Result::is_ok);
+            attempts.may_be_applied |= outcomes.iter().any(Result::is_ok);
             return Err(refusal(deposed));
         }
 
@@ -609,39 +606,6 @@ fn is_transient(error: &ServiceError) -> bool {
         )
 }
 
-/// Returns the error to report after the last attempt. If an earlier attempt may have applied the
-/// change, the error is converted to `OUTCOME_UNKNOWN`.
-fn final_error(error: ServiceError, may_be_applied: bool) -> ServiceError {
-    if may_be_applied {
-        unknown(error)
-    } else {
-        error
-    }
-}
-
-/// Applies [`final_error`] to each change that the last attempt refused.
-fn final_results(results: Results, may_be_applied: bool) -> Results {
-    results
-        .into_iter()
-        .map(|result| result.map_err(|error| final_error(error, may_be_applied)))
-        .collect()
-}
-
-/// Converts an error to `OUTCOME_UNKNOWN`. Use this once any attempt may have applied the change,
-/// because the failure of a later attempt does not undo that change.
-fn unknown(failed: ServiceError) -> ServiceError {
-    if failed.code() == ProblemCode::OutcomeUnknown {
-        return failed;
-    }
-
-    let detail = format!(
-        "your change may have been applied despite this error: {}; check the current state, or repeat the \
-         request",
-        failed.0.detail
-    );
-    ServiceError::new(ProblemCode::OutcomeUnknown, detail)
-}
-
 pub(crate) fn named(name: String, place: &str) -> ServiceResult<TopicName> {
     TopicName::try_from(name).map_err(|error| invalid_name(&error, &[place, "name"]))
 }
@@ -703,37 +667,5 @@ impl Operation for Propose {
         let results = service.change_all(&cx, &self.changes, deadline).await?;
         let results = results.into_iter().map(|it| it.map_err(|error| error.0));
         Ok(results.collect())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_may_have_been_done_is_never_answered_as_something_definite() {
-        for failed in [
-            unavailable("the controller is changing"),
-            refusal(&Refusal::Overloaded),
-            refusal(&Refusal::Unknown),
-        ] {
-            let told = unknown(failed);
-            assert_eq!(
-                (told.code(), told.0.status),
-                (ProblemCode::OutcomeUnknown, 504)
-            );
-            assert_eq!(told.0.ambiguous, Some(true), "{told}");
-        }
-    }
-
-    #[test]
-    fn a_refusal_in_a_batch_is_definite_only_if_no_earlier_attempt_may_have_been_applied() {
-        let code = |may_be_applied| {
-            let refused = vec![Err(ServiceError::new(ProblemCode::TopicExists, "exists"))];
-            let result = final_results(refused, may_be_applied).remove(0);
-            result.err().map(|error| error.code())
-        };
-        assert_eq!(code(false), Some(ProblemCode::TopicExists));
-        assert_eq!(code(true), Some(ProblemCode::OutcomeUnknown));
     }
 }

@@ -16,7 +16,6 @@ use pubsub_core::feature::Feature;
 use pubsub_core::ids::{Offset, TopicName, TopicPartition};
 use pubsub_core::partition::{ReplicaView, Role};
 use pubsub_core::peer::Change;
-use pubsub_core::wire::error::ProblemCode;
 use std::time::Duration;
 
 /// How long an import waits for the in-sync replicas.
@@ -104,17 +103,6 @@ async fn partition_of_cursor(
     let image = service.image().await?;
     let topic = image.topic_by_name(&name);
     Ok(topic.map(|(topic, _)| TopicPartition { topic, partition }))
-}
-
-/// Converts a `NotLeader` error into an ordinary retryable error, if the request is known to have
-/// had no effect. Backup requests can be sent to any broker, so the client does not need to find
-/// the leader.
-fn retriable(service: &Service, at: TopicPartition, error: ServiceError) -> ServiceError {
-    if error.code() == ProblemCode::NotLeader && error.0.ambiguous == Some(false) {
-        service.no_leader(at)
-    } else {
-        error
-    }
 }
 
 /// Returns the state of this broker's replica.

@@ -5,6 +5,7 @@ use crate::service::context::Context;
 use crate::service::error::{
     ServiceError, ServiceResult, consumer_required, group as group_error, unavailable,
 };
+use crate::service::router::attempts::{Attempts, Destination};
 use crate::service::topics::Topic;
 use pubsub_core::group::requests::{self, Request};
 use pubsub_core::group::{GroupDescription, GroupError, GroupRequest, Held, JoinTopic, Reader};
@@ -103,15 +104,9 @@ impl Service {
         mut request: Request<R>,
         until: Instant,
     ) -> ServiceResult<R> {
-        let mut perhaps_done = false;
+        let mut attempts = Attempts::new(Destination::Coordinator);
         loop {
-            if self.has_lost_coordinators() {
-                return Err(if perhaps_done {
-                    self.cut_off().perhaps_done()
-                } else {
-                    self.cut_off()
-                });
-            }
+            attempts.require_contact(self)?;
 
             let asked = tokio::select! {
                 biased;
@@ -129,7 +124,6 @@ impl Service {
                 }
                 None => GroupError::Unknown,
             };
-            perhaps_done |= error == GroupError::Unknown;
 
             // A commit may be retried even if the previous attempt might have been applied.
             // Meanwhile, the consumer may have committed a later offset. Mark the request as a
@@ -143,23 +137,11 @@ impl Service {
                         GroupRequest::Commit(_) | GroupRequest::Reset { .. }
                     )
             );
-            let pause = Duration::from_millis(100);
-            if !again || Instant::now() + pause >= until {
-                return Err(told(&error, perhaps_done));
+            if !again {
+                return Err(attempts.report(group_error(&error)));
             }
-            tokio::time::sleep(pause).await;
+            attempts.pause(self, group_error(&error), until).await?;
         }
-    }
-}
-
-/// Converts the error of the last attempt, and marks it as ambiguous if any attempt may have been
-/// applied. A later failure does not undo an earlier attempt.
-fn told(error: &GroupError, perhaps_done: bool) -> ServiceError {
-    let told = group_error(error);
-    if perhaps_done {
-        told.perhaps_done()
-    } else {
-        told
     }
 }
 
@@ -205,25 +187,4 @@ pub(super) async fn audited<R: Send + 'static>(
         result
     });
     task.await.map_err(|_| group_error(&GroupError::Unknown))?
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_commit_refused_by_the_next_coordinator_may_have_been_kept_by_the_one_before() {
-        for error in [
-            GroupError::Fenced,
-            GroupError::Unavailable,
-            GroupError::Unknown,
-        ] {
-            assert_eq!(told(&error, true).0.ambiguous, Some(true), "{error}");
-        }
-        assert_eq!(told(&GroupError::Fenced, false).0.ambiguous, None);
-        assert_eq!(
-            told(&GroupError::Unavailable, false).0.ambiguous,
-            Some(false)
-        );
-    }
 }

@@ -10,6 +10,7 @@ use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, key_reused, topic_not_found, unavailable};
 use crate::service::router::Operation;
+use crate::service::router::attempts::{Attempts, Destination};
 use crate::service::topics::Topic;
 use futures::future::join_all;
 use pubsub_core::control::image::{Image, PartitionEntry};
@@ -25,8 +26,6 @@ use tokio::time::Instant;
 /// The timeout for one broker's response to a key search. After a timeout, the search restarts with
 /// the newest metadata.
 const RESPONSE_WAIT: Duration = Duration::from_secs(1);
-/// The delay before the search is retried, unless newer metadata arrives first.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The partitions to search for an earlier use of a key.
 #[derive(Clone, Copy)]
@@ -103,6 +102,7 @@ impl Service {
         key: KeyHash,
         deadline: Instant,
     ) -> ServiceResult<Option<KeyUse>> {
+        let mut attempts = Attempts::new(Destination::Any);
         loop {
             let image = self.image().await?;
             let Some(entry) = image.topics.get(&topic.id) else {
@@ -143,15 +143,11 @@ impl Service {
                 Err(error) => error,
             };
 
-            if Instant::now() + RETRY_PAUSE >= deadline {
-                let why = error.0.detail;
-                return Err(unavailable(format!(
-                    "the Idempotency-Key could not be checked, and nothing was written: {why}"
-                )));
-            }
-
-            let pause_end = Instant::now() + RETRY_PAUSE;
-            Box::pin(self.image_where(pause_end, |newer| newer.at > image.at)).await;
+            let error = unavailable(format!(
+                "the Idempotency-Key could not be checked, and nothing was written: {}",
+                error.0.detail
+            ));
+            attempts.pause(self, error, deadline).await?;
         }
     }
 

@@ -12,6 +12,7 @@ use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
 use crate::service::memory::Lease;
 use crate::service::router::Operation;
+use crate::service::router::attempts::Destination;
 use crate::service::router::reply::WithBatches;
 use crate::service::topics::Topic;
 use futures::future::{join_all, try_join_all};
@@ -35,8 +36,6 @@ const CANCEL_ALL: &str = "topic.cancel_delayed";
 /// How long to keep retrying a query that failed without changing anything. This duration is longer
 /// than a leader failover takes.
 const RETRY_WAIT: Duration = Duration::from_secs(5);
-/// The delay between attempts of a query.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The time limit for a cancellation. Cancelling many records takes several commits, and no new
 /// commit is started once this time has passed.
 const CANCEL_WAIT: Duration = Duration::from_secs(20);
@@ -275,7 +274,7 @@ impl Service {
             join_all(sources.map(|source| self.cancel_in(source, topic, id, deadline))).await;
         let cancelled = results.iter().map(|(records, _)| records).sum();
         let errors = results.into_iter().filter_map(|(_, error)| error);
-        match errors.max_by_key(|error| error.0.ambiguous == Some(true)) {
+        match errors.max_by_key(ServiceError::is_ambiguous) {
             None => Ok(cancelled),
             Some(error) if cancelled == 0 => Err(error),
             Some(error) => Err(ServiceError::new(
@@ -348,25 +347,16 @@ impl Service {
         Query<Q>: Operation<Reply = R>,
     {
         let until = Instant::now() + RETRY_WAIT;
-        loop {
-            let mut error = match self
-                .ask_leader(source, Query(source, topic, query.clone()))
-                .await
-            {
-                Ok(reply) => return Ok(reply),
-                Err(error) if error.code() == ProblemCode::NotLeader => self.no_leader(source),
-                Err(error) => error,
-            };
+        let is_transient =
+            |it: &ServiceError| it.is_transient() && it.code() != ProblemCode::Overloaded;
+        let ask = || self.ask_leader(source, Query(source, topic, query.clone()));
+        let result = self.retry(Destination::Any, until, is_transient, ask).await;
+
+        result.map_err(|error| {
+            let mut error = self.without_redirect(source, error);
             // The client would mistake the internal topic's partition for one of its own topic.
             error.0.partition = None;
-            let may_pass = matches!(
-                error.code(),
-                ProblemCode::Unavailable | ProblemCode::BrokerUnreachable
-            );
-            if !may_pass || Instant::now() >= until {
-                return Err(error);
-            }
-            tokio::time::sleep(RETRY_PAUSE).await;
-        }
+            error
+        })
     }
 }

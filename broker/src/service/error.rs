@@ -68,6 +68,11 @@ impl ServiceError {
         self
     }
 
+    /// Returns whether the request may have taken effect despite the error.
+    pub(crate) fn is_ambiguous(&self) -> bool {
+        self.0.ambiguous == Some(true)
+    }
+
     /// Sets the partition that failed.
     pub(crate) fn partition(mut self, partition: u32) -> Self {
         self.0.partition = Some(partition);
@@ -116,6 +121,32 @@ impl ServiceError {
         ]
         .contains(&self.code())
     }
+}
+
+/// Marks an error as ambiguous, because another part of the request may have been stored. Adjusts
+/// the message and the status, which would otherwise claim that nothing was written.
+pub(crate) fn partly(error: ServiceError, why: &str) -> ServiceError {
+    let was_ambiguous = error.is_ambiguous();
+    let rest = if was_ambiguous {
+        "the remaining records may or may not be stored"
+    } else {
+        "the remaining records were refused"
+    };
+    let text = format!("{why}; {rest}: {}", error.0.detail);
+
+    // Status 503 promises the client that the request had no effect. Here part of the request may
+    // have been stored, so replace the error with `OutcomeUnknown`.
+    if error.0.status == 503 && !was_ambiguous {
+        let unknown = ServiceError::new(ProblemCode::OutcomeUnknown, text);
+        return match error.0.partition {
+            Some(partition) => unknown.partition(partition),
+            None => unknown,
+        };
+    }
+
+    let mut ambiguous = error.perhaps_done();
+    ambiguous.0.detail = Detail::Text(text);
+    ambiguous
 }
 
 fn shorten(text: &mut String) {

@@ -9,6 +9,7 @@ use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, internal, unavailable, unreadable};
 use crate::service::memory::Lease;
 use crate::service::router::Operation;
+use crate::service::router::attempts::Destination;
 use crate::service::router::reply::WithBatches;
 use crate::service::topics::Topic;
 use crate::store::{IndexError, StoreError};
@@ -29,7 +30,6 @@ use tokio::time::Instant;
 
 /// How long a lookup is retried while a leader changes or a key index catches up.
 const RETRY_FOR: Duration = Duration::from_secs(2);
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long a partition's leader may take, during a lookup, to confirm that it is still the leader
 /// and to bring its key indexes up to date.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -63,22 +63,21 @@ impl Service {
     ) -> ServiceResult<Found> {
         cx.may_consume(name, None)?;
         check_key(key).map_err(|msg| ServiceError::field("value_error", &["path", "key"], msg))?;
-        let mut topic = self.compacted_topic(cx, name).await?;
+        let topic = self.compacted_topic(cx, name).await?;
         self.require_level(Feature::KeyLookup, "key lookups")
             .await?;
         self.admit_read(cx, std::slice::from_ref(&topic), Instant::now())
             .await?;
 
         let until = Instant::now() + RETRY_FOR;
-        let found = loop {
-            match self.newest_record(cx, &topic, key).await {
-                Err(error)
-                    if is_transient(&error) && Instant::now() < until && !self.is_stopping() => {}
-                result => break result?,
-            }
-            tokio::time::sleep(RETRY_PAUSE).await;
-            topic = self.compacted_topic(cx, name).await?;
+        let is_transient = |error: &ServiceError| {
+            error.0.status == 503 && error.code() != ProblemCode::Overloaded && !self.is_stopping()
         };
+        let search = || self.newest_record(cx, name, key);
+        let found = self
+            .retry(Destination::Any, until, is_transient, search)
+            .await?;
+
         cx.may_consume(name, None)?;
         // If the key was not found, charge the read quota for a record without a value, so that
         // unsuccessful lookups are also rate-limited.
@@ -108,9 +107,10 @@ impl Service {
     async fn newest_record(
         &self,
         cx: &Context,
-        topic: &Topic,
+        name: &str,
         key: &[u8],
     ) -> ServiceResult<Option<Found>> {
+        let topic = self.compacted_topic(cx, name).await?;
         let mut led = BTreeMap::<BrokerId, Vec<u32>>::new();
         for partition in 0..topic.partitions() {
             let leader = self.leader_of(topic.partition(partition)?)?;
@@ -175,10 +175,6 @@ impl Service {
                 .partition(partition)
             })
     }
-}
-
-fn is_transient(error: &ServiceError) -> bool {
-    error.0.status == 503 && error.code() != ProblemCode::Overloaded
 }
 
 fn replaced(at: TopicPartition) -> ServiceError {

@@ -6,6 +6,7 @@ use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{ServiceResult, topic_not_found, unreadable};
 use crate::service::fetch::{Cursor, Reading, WAIT_MAX, candidates, nobody};
 use crate::service::router::Operation;
+use crate::service::router::attempts::{Attempts, Destination};
 use crate::service::topics::Topic;
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use pubsub_core::isolation::Isolation;
@@ -18,8 +19,6 @@ use pubsub_core::wire::moment::{Unit, time_meant};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Pause before the replicas are queried again.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The error message for an invalid start position. It lists the accepted forms.
 const STARTS: &str = "use earliest, latest, an offset, timestamp:<ms> or an RFC 3339 time such as \
     2026-05-01T09:00:00Z";
@@ -167,10 +166,13 @@ impl Service {
             partition,
         };
         let give_up = Instant::now() + WAIT_MAX;
+        let mut attempts = Attempts::new(if depends_on_end(start) {
+            Destination::CurrentReplica(tp)
+        } else {
+            Destination::Any
+        });
         loop {
-            if start != Start::Earliest && self.is_stale(tp) {
-                return Err(self.cut_off().partition(partition));
-            }
+            attempts.require_contact(self)?;
 
             let image = self.image().await?;
             let entry = image
@@ -189,12 +191,7 @@ impl Service {
                     Err(error) => refused = error,
                 }
             }
-            let now = Instant::now();
-            if now + RETRY_PAUSE >= give_up {
-                return Err(refused);
-            }
-            self.image_where(now + RETRY_PAUSE, |found| found.at > image.at)
-                .await;
+            attempts.pause(self, refused, give_up).await?;
         }
     }
 

@@ -5,9 +5,10 @@ use crate::peer::link::LinkError;
 use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{
-    ServiceError, ServiceResult, append as append_error, topic_not_found, unanswered_write,
+    ServiceError, ServiceResult, append as append_error, partly, topic_not_found, unanswered_write,
     unavailable,
 };
+use crate::service::router::attempts::{Attempts, Destination, PAUSE_MAX};
 use crate::service::topics::Topic;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -16,7 +17,7 @@ use pubsub_core::ids::{BrokerId, Offset, TopicName, TopicPartition};
 use pubsub_core::partition::{Acks, AppendError, Appended};
 use pubsub_core::peer::link::AppendRequest;
 use pubsub_core::record::Batch;
-use pubsub_core::wire::error::{Detail, ProblemCode};
+use pubsub_core::wire::error::ProblemCode;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -36,9 +37,6 @@ const FORWARDED_WAIT: Duration = Duration::from_millis(150);
 /// Batches of at least this size, in bytes, are compressed before they are sent to the leader. This
 /// reduces the load on the leader, where a single task writes all partitions.
 const COMPRESSED_HERE_BYTES: usize = 64 << 10;
-
-/// The pause between two attempts to publish. The pause ends early if new cluster metadata arrives.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long to wait for a replaced leader to respond to requests in flight.
 const REPLACED_GRACE: Duration = Duration::from_millis(250);
@@ -97,14 +95,13 @@ impl Append<'_> {
         let batch = self.prepare(batch);
 
         let started = Instant::now();
-        let mut may_be_stored = false;
+        let mut attempts = Attempts::new(Destination::Leader(at));
         loop {
             let image = self.service.image().await?;
             let leader = image.partition(at).and_then(|entry| entry.leader);
-            let is_cut_off = self.service.is_excluded() && self.service.is_stale(at);
+            attempts.require_contact(self.service)?;
 
             let outcome = match leader {
-                _ if is_cut_off => Err(self.service.cut_off().partition(partition)),
                 None => Err(not_leader(None, partition)),
                 Some(leader) if leader == self.service.id => {
                     self.append_locally(at, batch.clone()).await
@@ -117,38 +114,20 @@ impl Append<'_> {
                 }
                 Some(leader) => Box::pin(self.forward(leader, at, &batch)).await,
             };
-            let Err(mut error) = outcome else {
+            let Err(error) = outcome else {
                 return outcome;
             };
 
-            // If an earlier attempt may have stored the records, the error of this attempt must
-            // also be marked as ambiguous. Marking it can change its code, so save the original
-            // code for the retry decision below.
             let code = error.code();
-            if is_ambiguous(&error) {
-                may_be_stored = true;
-            } else if may_be_stored {
-                error = partly(error, "an earlier attempt may have stored the records");
-            }
-
-            let time_left = self.time_left();
-            let is_idempotent = is_repeatable(&batch, started.elapsed() + RETRY_PAUSE);
-            let may_succeed = worth_retrying(&error, is_idempotent)
+            let reported = attempts.report(error.clone());
+            let is_idempotent = is_repeatable(&batch, started.elapsed() + PAUSE_MAX);
+            let may_succeed = worth_retrying(&reported, is_idempotent)
                 || (code == ProblemCode::StorageFull && self.has_follower_with_space(&image, at));
-            let is_out_of_time = time_left <= RETRY_PAUSE
-                || started.elapsed() + RETRY_PAUSE > self.retry_period(code);
-            if !may_succeed || is_cut_off || is_out_of_time {
-                return Err(error);
+            if !may_succeed {
+                return Err(reported);
             }
-
-            // End the pause early if new cluster metadata arrives, because it may name a new
-            // leader.
-            let pause_end = Instant::now() + RETRY_PAUSE;
-            Box::pin(
-                self.service
-                    .image_where(pause_end, |newer| newer.at > image.at),
-            )
-            .await;
+            let until = self.retry_until(started, code);
+            attempts.pause(self.service, error, until).await?;
 
             if let Some(newest) = self.service.broker.image()
                 && !newest.topics.contains_key(&at.topic)
@@ -175,14 +154,15 @@ impl Append<'_> {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// Returns how long after the first attempt an error with this code is still retried.
-    fn retry_period(&self, code: ProblemCode) -> Duration {
-        match code {
+    /// Returns until when an error with this code is retried.
+    fn retry_until(&self, started: Instant, code: ProblemCode) -> Instant {
+        let period = match code {
             ProblemCode::NotEnoughReplicas => REPLICAS_WAIT,
             _ if self.cx.is_forwarded() => FORWARDED_WAIT,
             ProblemCode::StorageFull => FULL_LEADER_WAIT,
-            _ => Duration::MAX,
-        }
+            _ => return self.deadline,
+        };
+        self.deadline.min(started + period)
     }
 
     /// Returns whether an in-sync follower could take over from a leader whose disk is full.
@@ -279,11 +259,6 @@ fn not_leader(leader: Option<BrokerId>, partition: u32) -> ServiceError {
     append_error(&AppendError::NotLeader { leader }, partition)
 }
 
-/// Returns whether the records may have been stored despite the error.
-fn is_ambiguous(error: &ServiceError) -> bool {
-    error.0.ambiguous == Some(true)
-}
-
 /// Returns whether the leader would detect a retry of the batch as a duplicate. `after` is the time
 /// between the first attempt and the retry.
 fn is_repeatable(batch: &Batch, after: Duration) -> bool {
@@ -317,7 +292,7 @@ fn topic_deleted(image: &Image, name: &TopicName) -> ServiceError {
 /// Combines the failures of several partitions into one error. If any partition stored its records,
 /// or may have, the outcome of the whole request is ambiguous, regardless of the other failures.
 pub(crate) fn together(failed: Vec<ServiceError>, any_stored: bool) -> Option<ServiceError> {
-    let others_may_be_stored = any_stored || failed.iter().skip(1).any(is_ambiguous);
+    let others_may_be_stored = any_stored || failed.iter().skip(1).any(ServiceError::is_ambiguous);
     let first = failed.into_iter().next()?;
     if !others_may_be_stored {
         return Some(first);
@@ -326,32 +301,6 @@ pub(crate) fn together(failed: Vec<ServiceError>, any_stored: bool) -> Option<Se
     let why = "publishing failed for one partition, but your records for other partitions may \
                have been published";
     Some(partly(first, why))
-}
-
-/// Marks an error as ambiguous, because another part of the request may have been stored. Adjusts
-/// the message and the status, which would otherwise claim that nothing was written.
-pub(crate) fn partly(error: ServiceError, why: &str) -> ServiceError {
-    let was_ambiguous = is_ambiguous(&error);
-    let rest = if was_ambiguous {
-        "the remaining records may or may not be stored"
-    } else {
-        "the remaining records were refused"
-    };
-    let text = format!("{why}; {rest}: {}", error.0.detail);
-
-    // Status 503 promises the client that the request had no effect. Here part of the request may
-    // have been stored, so replace the error with `OutcomeUnknown`.
-    if error.0.status == 503 && !was_ambiguous {
-        let unknown = ServiceError::new(ProblemCode::OutcomeUnknown, text);
-        return match error.0.partition {
-            Some(partition) => unknown.partition(partition),
-            None => unknown,
-        };
-    }
-
-    let mut ambiguous = error.perhaps_done();
-    ambiguous.0.detail = Detail::Text(text);
-    ambiguous
 }
 
 /// Returns whether a failure may be transient and can safely be retried. A retry is safe if the

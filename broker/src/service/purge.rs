@@ -119,10 +119,7 @@ impl Service {
                 .group(requests::purged(id, log_starts), Instant::now() + PEER_WAIT)
                 .await;
         }
-        match errors
-            .iter()
-            .max_by_key(|error| error.0.ambiguous == Some(true))
-        {
+        match errors.iter().max_by_key(|error| error.is_ambiguous()) {
             None => Ok(purged),
             Some(error) if purged.partitions.is_empty() => Err(error.clone()),
             Some(error) => Err(partly_purged(purged.partitions.len(), errors.len(), error)),
@@ -197,7 +194,7 @@ impl Service {
                 cx.audit(ACTION, topic.name.as_str(), None);
             }
             let errors = results.iter().filter_map(|result| result.as_ref().err());
-            if let Some(error) = errors.max_by_key(|error| error.0.ambiguous == Some(true)) {
+            if let Some(error) = errors.max_by_key(|error| error.is_ambiguous()) {
                 cx.audit(ACTION, topic.name.as_str(), Some(error));
             }
             results

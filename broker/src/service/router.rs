@@ -1,5 +1,6 @@
 //! Runs an operation on the broker that is responsible for it, whether that is this one or another.
 
+pub(super) mod attempts;
 mod contact;
 mod leadership;
 pub(super) mod reply;
@@ -13,6 +14,7 @@ use futures::future::join_all;
 use pubsub_core::ids::{BrokerId, TopicPartition};
 use pubsub_core::peer::link::Kind;
 use pubsub_core::peer::request::Request;
+use pubsub_core::wire::error::ProblemCode;
 use reply::Reply;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -112,6 +114,15 @@ impl Service {
 
     pub(super) fn leader(&self, at: TopicPartition) -> Option<BrokerId> {
         self.broker.image()?.partition(at)?.leader
+    }
+
+    /// Replaces a definite `NOT_LEADER`, for clients that may send their request to any broker.
+    pub(super) fn without_redirect(&self, at: TopicPartition, error: ServiceError) -> ServiceError {
+        if error.code() == ProblemCode::NotLeader && !error.is_ambiguous() {
+            self.no_leader(at)
+        } else {
+            error
+        }
     }
 
     /// Returns the error for a partition whose leader is missing, or cannot confirm that it leads.

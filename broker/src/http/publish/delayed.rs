@@ -4,8 +4,8 @@
 use super::Publish;
 use super::body::Body;
 use super::json::NewRecord;
-use crate::service::error::{ServiceError, ServiceResult};
-use crate::service::publish::{partly, together};
+use crate::service::error::{ServiceError, ServiceResult, partly};
+use crate::service::publish::together;
 use crate::service::topics::Topic;
 use axum::response::{IntoResponse, Response};
 use futures::future::join_all;

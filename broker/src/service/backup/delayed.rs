@@ -2,7 +2,7 @@
 
 use super::{
     COMMIT_WAIT, FORWARD_WAIT, import_topic, invalid, local_view, may_read, partition_of_cursor,
-    retriable, settled_view,
+    settled_view,
 };
 use crate::service::Service;
 use crate::service::context::Context;
@@ -77,7 +77,9 @@ pub(crate) async fn import(
         Err(error) if error.0.next_sequence.is_some_and(|next| next >= end) => {}
         Err(error) => {
             let source = delays.partition(partition_of(to))?;
-            return Err(retriable(service, source, error).partition(to.partition));
+            return Err(service
+                .without_redirect(source, error)
+                .partition(to.partition));
         }
     }
     Ok(())

@@ -1,8 +1,7 @@
 //! Export and import of a partition's batches, as they are stored.
 
 use super::{
-    COMMIT_WAIT, FORWARD_WAIT, allow_export, import_topic, invalid, local_view, retriable,
-    settled_view,
+    COMMIT_WAIT, FORWARD_WAIT, allow_export, import_topic, invalid, local_view, settled_view,
 };
 use crate::service::Service;
 use crate::service::context::Context;
@@ -111,13 +110,8 @@ async fn append(
     let checked = tokio::task::spawn_blocking(move || batches_to_import(body, from, end)).await;
     let batches = checked.map_err(|error| internal("check the batches", &error))?;
     let batches = batches.map_err(|error| invalid(&error))?;
-    let refused = |error| {
-        retriable(
-            service,
-            partition,
-            append_error(&error, partition.partition),
-        )
-    };
+    let refused =
+        |error| service.without_redirect(partition, append_error(&error, partition.partition));
     let log_end = local_view(service, partition)?.log_end;
     if log_end != from {
         return Err(refused(AppendError::UnexpectedEnd { log_end }));

@@ -12,6 +12,7 @@ use super::{Cursor, Fetched, Patience, Reading, is_beyond, nobody};
 use crate::service::error::{ServiceError, ServiceResult, topic_not_found};
 use crate::service::memory::{Lease, no_memory};
 use crate::service::page::{Indexed, Page};
+use crate::service::router::attempts::PAUSE_MAX;
 use crate::service::topics::Topic;
 use futures::StreamExt;
 use futures::future::join_all;
@@ -32,8 +33,6 @@ pub(super) const FILL_TIME_MAX: Duration = Duration::from_millis(1_000);
 /// The maximum duration of a single wait for records. A longer wait is split into several, and the
 /// caller's grants and the choice of replicas are checked again between them.
 pub(super) const SLICE: Duration = Duration::from_millis(2_000);
-/// The delay before retrying a partition that no replica could serve.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The minimum duration of a wait that ends without new records. A broker that is stopping responds
 /// to waiting requests immediately, so without this minimum the reader would query it in a busy
 /// loop.
@@ -341,7 +340,7 @@ impl Reading<'_> {
         let now = Instant::now();
         let exhausted = slots.iter().filter(|slot| slot.is_exhausted).count();
         let are_all_exhausted = exhausted > 0 && exhausted == slots.len();
-        let may_retry = are_all_exhausted && now + RETRY_PAUSE < retry_until;
+        let may_retry = are_all_exhausted && now + PAUSE_MAX < retry_until;
         let is_out_of_time = now >= until && !may_retry;
 
         // A partition's result is final if waiting cannot change it. Kafka clients (`self.exact`)
@@ -355,9 +354,9 @@ impl Reading<'_> {
         } else if exhausted == 0 {
             Some(until.min(now + SLICE))
         } else if are_all_exhausted {
-            Some(retry_until.min(now + RETRY_PAUSE))
+            Some(retry_until.min(now + PAUSE_MAX))
         } else {
-            Some(until.min(now + RETRY_PAUSE))
+            Some(until.min(now + PAUSE_MAX))
         }
     }
 

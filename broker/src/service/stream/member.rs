@@ -4,8 +4,9 @@
 use super::Follower;
 use super::lanes::Lane;
 use crate::service::concurrency::concurrently;
-use crate::service::error::{ServiceResult, topic_not_found};
+use crate::service::error::{ServiceError, ServiceResult, topic_not_found};
 use crate::service::poll::{COORDINATOR_WAIT, STANDBY_PAUSE};
+use crate::service::router::attempts::Destination;
 use crate::service::topics::Topic;
 use futures::future::join_all;
 use pubsub_core::feature::Feature;
@@ -16,8 +17,6 @@ use pubsub_core::wire::error::ProblemCode;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Pause before retrying a join whose outcome is unknown.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
 const SESSION: Duration = Duration::from_millis(GROUP_SESSION_MS);
 /// Interval at which the membership is renewed and new partitions are detected.
 const RENEW_EVERY: Duration = Duration::from_millis(GROUP_SESSION_MS / 3);
@@ -116,21 +115,14 @@ impl Follower {
             spread: self.lanes.has_selector() && self.service.reaches(Feature::Selectors),
             ..self.wanted.who.join(topic, true, held.is_none(), held)
         };
-        let joined = loop {
-            match self
-                .cx
-                .join_with_own_offsets(join.clone(), |join| self.service.group(join, until))
-                .await
-            {
-                // Joining is idempotent, so it is safe to retry.
-                Err(error)
-                    if error.code() == ProblemCode::OutcomeUnknown && Instant::now() < until =>
-                {
-                    tokio::time::sleep(ASK_AGAIN).await;
-                }
-                answered => break answered?,
-            }
-        };
+        // Joining is idempotent, so it is safe to retry.
+        let is_unknown = |error: &ServiceError| error.code() == ProblemCode::OutcomeUnknown;
+        let send = |join| self.service.group(join, until);
+        let attempt = || self.cx.join_with_own_offsets(join.clone(), send);
+        let joined = self
+            .service
+            .retry(Destination::Coordinator, until, is_unknown, attempt)
+            .await?;
 
         let readable = |&(partition, committed): &(u32, i64)| Readable {
             partition,
