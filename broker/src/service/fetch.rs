@@ -2,6 +2,7 @@
 //! to serve it.
 
 mod admit;
+pub(super) mod export;
 mod minimum;
 pub(crate) mod originals;
 mod replica;

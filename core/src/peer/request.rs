@@ -145,7 +145,7 @@ pub struct Propose {
 
 /// Reads stored batches from an offset on, for a backup. The third field limits their size in
 /// bytes. It is not sent: a broker chooses it by the memory that it has.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct ExportRecords(pub TopicPartition, pub Offset, #[serde(skip)] pub usize);
 
 /// Appends the batches of a backup to a partition that the receiver leads.

@@ -11,12 +11,13 @@ mod recovery;
 mod sweep;
 
 use anyhow::{Context, ensure};
+use pubsub_core::mirror::wire::{Exported, Outcome, unframe};
 use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::process::binary;
 use pubsub_tests::cluster::shared::alone;
 use pubsub_tests::cluster::topic::{Stored, Topic};
 use pubsub_tests::cluster::{Cluster, SMALL_SEGMENTS, Settings};
-use pubsub_tests::http::Http;
+use pubsub_tests::http::{Content, Http};
 use pubsub_tests::kafka::client::Client;
 use serde_json::json;
 use std::os::unix::fs::FileExt;
@@ -312,6 +313,32 @@ async fn a_zeroed_page_of_the_leader_stops_neither_a_kafka_consumer_nor_a_new_re
     cluster.start_broker(2);
     await_metric(&cluster, 1, "batches_repaired_total", |count| count > 0).await;
     assert_eq!(topic.equal_log(&cluster.ids()).await, records);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mirror_gets_a_followers_copy_of_a_batch_that_is_corrupt_at_the_leader() {
+    let cluster = start(3, &[]).await;
+    let (topic, _) = orders(&cluster).await;
+    let url = format!("{}/mirror/export", cluster.url(1));
+    let export = async |bytes_max: usize| {
+        let position = json!({"topic": topic.name, "partition": 0, "from": 45});
+        let body = json!({"positions": [position], "bytes_max": bytes_max, "wait_ms": 0});
+        let response = Http::new()
+            .send("POST", &url, Content::json(body.to_string()))
+            .await?;
+        let mut pages = unframe::<Outcome<Exported>>(response.body).context("no export")?;
+        let (head, batches) = pages.remove(0);
+        anyhow::Ok((head.map_err(anyhow::Error::msg)?.next, batches))
+    };
+    let intact = eventually("the export works", TIMEOUT, async || export(1).await).await;
+    assert_eq!(intact.0, 60);
+
+    cluster.sigterm(1).await.unwrap();
+    assert!(overwrite(&cluster.place(1).data, "order-050", "?"));
+    elect(&cluster, &topic.name, 1).await;
+    eventually("the leader is ready", TIMEOUT, async || export(0).await).await;
+
+    assert_eq!(export(1).await.unwrap(), intact);
 }
 
 #[tokio::test(flavor = "multi_thread")]

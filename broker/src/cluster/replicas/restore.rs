@@ -21,24 +21,14 @@ pub(super) struct Restore {
 }
 
 impl ReplicasHandle {
-    /// Appends contiguous batches from a backup, keeping their original offsets and timestamps.
-    /// Waits until all in-sync replicas have them.
+    /// Appends contiguous batches with their original offsets and timestamps, and waits for all
+    /// in-sync replicas. With a `generation`, they come from a mirror's worker instead of a backup.
     ///
     /// # Errors
     /// See [`AppendError`].
     ///
     /// # Cancel safety
     /// Dropping the future does not undo the append.
-    pub(crate) async fn restore(
-        &self,
-        partition: TopicPartition,
-        batches: Vec<Batch>,
-        timeout: Duration,
-    ) -> AppendResult {
-        self.import(partition, batches, None, timeout).await
-    }
-
-    /// Like [`Self::restore`]. With a `generation`, the batches come from a mirror's worker.
     pub(crate) async fn import(
         &self,
         partition: TopicPartition,

@@ -6,20 +6,19 @@ use super::{
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, append as append_error, internal, unreadable};
+use crate::service::fetch::export::{ExportPage, read_around, read_here};
 use crate::service::memory::Lease;
 use crate::service::router::Operation;
-use crate::service::router::reply::{Reply, WithBatches};
+use crate::service::router::reply::Reply;
 use bytes::Bytes;
 use pubsub_core::backup::batches_to_import;
-use pubsub_core::group::redrive::with_backup_marks;
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::limits::POLL_BYTES_MAX;
-use pubsub_core::partition::{AppendError, ReplicaView};
+use pubsub_core::partition::AppendError;
 use pubsub_core::peer::ExportHead;
 use pubsub_core::peer::request::{ExportRecords, ImportRecords};
 use pubsub_core::quota::Rate;
 use pubsub_core::record::Batch;
-use pubsub_core::wire::error::ProblemCode;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -42,34 +41,29 @@ pub(crate) async fn export(
     let (lease, bytes_max) = service
         .reserve_read(cx, &[partition], POLL_BYTES_MAX)
         .await?;
-    let page_of = |replica| service.ask(replica, ExportRecords(partition, from, bytes_max));
-    let leader = service.leader_of(partition)?;
-    let counted = |page: WithBatches<ExportHead>| {
-        let (head, pieces) = page.split();
-        let body = Bytes::from(pieces.concat());
-        service.charge(cx, name, Rate::Read, body.len());
-        (head, body, lease)
+
+    let request = ExportRecords(partition, from, bytes_max);
+    let page = match service.ask_leader(partition, request).await {
+        Ok(page) => page,
+        Err(error) => read_around(service, request, error).await?,
     };
-    let mut corrupt = match page_of(leader).await {
-        Err(error) if error.code() == ProblemCode::CorruptRecord => error,
-        result => return result.map(counted),
-    };
-    let isr = service
-        .image()
-        .await?
-        .partition(partition)
-        .map(|entry| entry.isr.clone())
-        .unwrap_or_default();
-    for follower in isr.into_iter().filter(|id| *id != leader) {
-        match page_of(follower).await {
-            Ok(page) => return Ok(counted(page)),
-            Err(error) if error.0.log_end.is_some() => {
-                corrupt.0.log_end = corrupt.0.log_end.min(error.0.log_end)
-            }
-            Err(_) => {}
-        }
+
+    let (head, batches) = page.split();
+    let body = Bytes::from(batches.concat());
+    service.charge(cx, name, Rate::Read, body.len());
+    Ok((head, body, lease))
+}
+
+impl Operation for ExportRecords {
+    type Reply = ExportPage;
+    const TIMEOUT: Duration = FORWARD_WAIT;
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let Self(at, from, bytes_max) = self;
+        let view = settled_view(service, at).await?;
+        let (page, _) = read_here(service, at, &view, from..view.export_end(), bytes_max).await?;
+        Ok(page)
     }
-    Err(corrupt)
 }
 
 /// Appends exported batches to a partition. `range` is the start offset and the optional end offset
@@ -98,38 +92,51 @@ pub(crate) async fn import(
     Ok((partition.partition, log_end))
 }
 
-/// Appends the batches in the body of an import request to the partition, whose log must end at
-/// `from`. Returns the new log end.
-async fn append(
+impl Operation for ImportRecords {
+    /// The new log end.
+    type Reply = Offset;
+    const TIMEOUT: Duration = FORWARD_WAIT;
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let at = self.partition;
+        let is_empty = self.batches.is_empty();
+        let log_end = append(service, self, None, COMMIT_WAIT).await?;
+        if is_empty {
+            start_at(service, at, log_end).await?;
+        }
+        Ok(log_end)
+    }
+}
+
+/// Checks exported batches, and appends them at their offsets to a log that this broker leads. With
+/// a `generation`, they come from a mirror's worker. Returns the new log end.
+pub(in crate::service) async fn append(
     service: &Service,
-    partition: TopicPartition,
-    body: Bytes,
-    from: Offset,
-    end: Option<Offset>,
+    import: ImportRecords,
+    generation: Option<u64>,
+    timeout: Duration,
 ) -> ServiceResult<Offset> {
-    let checked = tokio::task::spawn_blocking(move || batches_to_import(body, from, end)).await;
+    let at = import.partition;
+    let check = move || batches_to_import(import.batches, import.from, import.end);
+    let checked = tokio::task::spawn_blocking(check).await;
     let batches = checked.map_err(|error| internal("check the batches", &error))?;
     let batches = batches.map_err(|error| invalid(&error))?;
-    let refused =
-        |error| service.without_redirect(partition, append_error(&error, partition.partition));
-    let log_end = local_view(service, partition)?.log_end;
-    if log_end != from {
+
+    let refused = |error| service.without_redirect(at, append_error(&error, at.partition));
+    let log_end = service.led_view(at)?.log_end;
+    if log_end != import.from {
         return Err(refused(AppendError::UnexpectedEnd { log_end }));
     }
     let Some(end) = batches.last().map(Batch::end_offset) else {
-        return Ok(from);
+        return Ok(log_end);
     };
     if service.broker.inner.store.storage_full() {
         return Err(refused(AppendError::StorageFull));
     }
-    service
-        .broker
-        .inner
-        .replicas
-        .restore(partition, batches, COMMIT_WAIT)
-        .await
-        .map_err(refused)?;
-    Ok(end)
+
+    let replicas = &service.broker.inner.replicas;
+    let appended = replicas.import(at, batches, generation, timeout).await;
+    appended.map(|_| end).map_err(refused)
 }
 
 /// Moves the log start to `start`, unless that would delete a record.
@@ -158,84 +165,5 @@ async fn start_at(
     match service.broker.leads(partition, view.leader_epoch).await {
         true => Ok(()),
         false => Err(append_error(&AppendError::Unknown, partition.partition)),
-    }
-}
-
-impl Operation for ExportRecords {
-    /// Records of committed transactions are exported as ordinary records. Aborted records and
-    /// transaction markers are omitted, which leaves gaps in the offsets.
-    type Reply = WithBatches<ExportHead>;
-    const TIMEOUT: Duration = FORWARD_WAIT;
-
-    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
-        let Self(partition, from, bytes_max) = self;
-        let settled = settled_view(service, partition).await?;
-        let end = settled.export_end();
-        let mut batches = Vec::new();
-        if from < end {
-            let store = &service.broker.inner.store;
-            batches = match store.read(partition, from, end, bytes_max).await {
-                Ok(batches) => batches,
-                Err(error) => {
-                    let mut error = unreadable(&error);
-                    if error.code() == ProblemCode::CorruptRecord {
-                        let start = from.max(settled.log_start);
-                        let next = store.corrupt_end(partition, start).await.ok();
-                        error.0.log_end =
-                            next.filter(|next| *next > start).map(|next| next.min(end));
-                    }
-                    return Err(error);
-                }
-            };
-        }
-        // Get the replica's state again after the read, so that its log start accounts for any records
-        // that retention or compaction removed in the meantime.
-        let view = local_view(service, partition)?;
-        let next = batches
-            .last()
-            .map_or(from.max(view.log_start), Batch::end_offset);
-        let mut body = Vec::new();
-        for batch in batches.iter().filter(|batch| !settled.hides(batch)) {
-            let parts = with_backup_marks(&batch.without_transaction(), partition.partition)
-                .map_err(|error| internal("replace the marks of redriven copies", &error))?;
-            for part in parts {
-                let kept = part
-                    .suffix(view.log_start)
-                    .map_err(|error| internal("remove deleted records from a batch", &error))?;
-                if let Some(kept) = kept {
-                    body.push(kept.without_producer());
-                }
-            }
-        }
-        let ReplicaView {
-            log_start, log_end, ..
-        } = view;
-        Ok(WithBatches(
-            ExportHead {
-                log_start,
-                next,
-                high_watermark: view.export_end(),
-                log_end,
-            },
-            body,
-        ))
-    }
-}
-
-impl Operation for ImportRecords {
-    /// The new log end.
-    type Reply = Offset;
-    const TIMEOUT: Duration = FORWARD_WAIT;
-
-    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
-        let at = self.partition;
-        service.led_view(at)?;
-
-        let is_empty = self.batches.is_empty();
-        let log_end = append(service, at, self.batches, self.from, self.end).await?;
-        if is_empty {
-            start_at(service, at, log_end).await?;
-        }
-        Ok(log_end)
     }
 }

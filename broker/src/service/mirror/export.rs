@@ -3,25 +3,23 @@
 use super::{PEER_WAIT, admit, leader_view, outcome};
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::error::{ServiceResult, internal, topic_not_found, unavailable, unreadable};
+use crate::service::error::{ServiceError, ServiceResult, internal, topic_not_found, unavailable};
+use crate::service::fetch::export::{ExportPage, read_around, read_here};
 use crate::service::memory::Lease;
 use crate::service::router::Operation;
-use crate::service::router::reply::Reply;
+use crate::service::router::reply::{Reply, WithBatches};
 use crate::service::topics::Topic;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use pubsub_core::control::image::Image;
-use pubsub_core::group::redrive::with_backup_marks;
 use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
 use pubsub_core::limits::POLL_BYTES_MAX;
 use pubsub_core::mirror::Mode;
 use pubsub_core::mirror::wire::{Export, Exported, Outcome, Position, WAIT_MS_MAX, frame, unframe};
-use pubsub_core::partition::ReplicaView;
 use pubsub_core::peer::FetchPartition;
-use pubsub_core::peer::request::ExportMirror;
+use pubsub_core::peer::request::{ExportMirror, ExportRecords};
 use pubsub_core::quota::Rate;
-use pubsub_core::record::{Batch, BatchError};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -30,6 +28,9 @@ use tokio::time::Instant;
 /// The minimum time between the starts of two waits of one export. A wait ends at once if a leader
 /// is stopping, or has records that the export may not read, which must not cause a busy loop.
 const WAIT_INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// How long a corrupt batch may delay the other partitions of an export.
+const FOLLOWER_WAIT: Duration = Duration::from_secs(2);
 
 /// Random, because a rollback would repeat anything that is stored.
 static PROCESS_ID: LazyLock<u64> = LazyLock::new(|| uuid::Uuid::new_v4().as_u64_pair().0);
@@ -240,52 +241,58 @@ async fn page(
     from: Offset,
     bytes_max: usize,
 ) -> ServiceResult<(Exported, Vec<u8>)> {
-    let view = leader_view(service, image, at)?;
+    let mut view = leader_view(service, image, at)?;
     let stable = view.last_stable();
-    let mut start = from.max(view.log_start);
-    let mut log_start = view.log_start;
+    let (WithBatches(read, batches), began_ms) =
+        match read_here(service, at, &view, from..stable, bytes_max).await {
+            Ok(read) => read,
+            Err(error) => {
+                let request = ExportRecords(at, from.max(view.log_start), bytes_max);
+                let copy = followers_copy(service, request, error.clone())
+                    .await
+                    .ok_or(error)?;
+                // The follower may have read records that are newer than `view`.
+                view = leader_view(service, image, at)?;
+                copy
+            }
+        };
 
-    let mut batches = Vec::new();
-    if start < stable && bytes_max > 0 {
-        let store = &service.broker.inner.store;
-        let read = store.read(at, start, stable, bytes_max).await;
-        batches = read.map_err(|error| unreadable(&error))?;
+    let log_start = leader_view(service, image, at)?.log_start;
+    let start = from.max(log_start);
 
-        // Records that were deleted during the read must not look like a gap in the log.
-        log_start = leader_view(service, image, at)?.log_start;
-        start = start.max(log_start);
+    let mut body = Vec::with_capacity(batches.iter().map(|batch| batch.bytes().len()).sum());
+    for batch in batches {
+        let kept = batch.suffix(start);
+        if let Some(kept) = kept.map_err(|error| internal("split a batch", &error))? {
+            body.extend_from_slice(kept.bytes());
+        }
     }
 
-    let body = encode(&batches, &view, at.partition, start)
-        .map_err(|error| internal("prepare batches for a mirror", &error))?;
     let topic = image.topics.get(&at.topic);
     let is_frozen = topic.is_some_and(|topic| topic.mirroring.mode == Mode::Frozen);
     let head = Exported {
         log_start,
-        next: batches.last().map_or(start, Batch::end_offset).max(start),
+        next: read.next.max(start),
         end: view.acked_end,
         is_final: is_frozen && stable == view.log_end,
         term: Some(*PROCESS_ID ^ u64::from(view.leader_epoch.0)),
-        began_ms: batches.first().map(Batch::base_timestamp_ms),
+        began_ms,
     };
     Ok((head, body))
 }
 
-/// Returns the visible records from the offset `start` on, without their producers and
-/// transactions, which mean nothing in another cluster.
-fn encode(
-    batches: &[Batch],
-    view: &ReplicaView,
-    partition: u32,
-    start: Offset,
-) -> Result<Vec<u8>, BatchError> {
-    let mut body = Vec::with_capacity(batches.iter().map(|batch| batch.bytes().len()).sum());
-    for batch in batches.iter().filter(|batch| !view.hides(batch)) {
-        for part in with_backup_marks(&batch.without_transaction(), partition)? {
-            if let Some(kept) = part.suffix(start)? {
-                body.extend_from_slice(kept.without_producer().bytes());
-            }
-        }
-    }
-    Ok(body)
+/// Reads around a corrupt batch, and returns when it began. That is unknown if it has no visible
+/// records. The mirror then waits for the repair, because it needs that time to detect a rollback.
+async fn followers_copy(
+    service: &Service,
+    request: ExportRecords,
+    error: ServiceError,
+) -> Option<(ExportPage, Option<i64>)> {
+    let ExportRecords(_, from, _) = request;
+    let read = tokio::time::timeout(FOLLOWER_WAIT, read_around(service, request, error));
+    let WithBatches(head, batches) = read.await.ok()?.ok()?;
+
+    let first = batches.first().filter(|it| it.base_offset() <= from)?;
+    let began_ms = first.base_timestamp_ms();
+    Some((WithBatches(head, batches), Some(began_ms)))
 }

@@ -2,17 +2,17 @@
 
 use super::{COMMIT_WAIT, ITEMS_AT_ONCE, PEER_WAIT, admit_change, invalid, leader_view, outcome};
 use crate::service::Service;
+use crate::service::backup::records::append;
 use crate::service::concurrency::concurrently;
 use crate::service::context::Context;
-use crate::service::error::{ServiceResult, append as append_error, internal};
+use crate::service::error::{ServiceResult, append as append_error};
 use crate::service::router::Operation;
 use bytes::Bytes;
-use pubsub_core::backup::batches_to_import;
 use pubsub_core::control::image::Image;
-use pubsub_core::ids::{Offset, TopicPartition};
-use pubsub_core::mirror::wire::{Extension, Import, Imported, unframe};
+use pubsub_core::ids::Offset;
+use pubsub_core::mirror::wire::{Import, Imported, unframe};
 use pubsub_core::partition::AppendError;
-use pubsub_core::peer::request::ImportMirror;
+use pubsub_core::peer::request::{ImportMirror, ImportRecords};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -51,31 +51,6 @@ async fn extend_at_leader(
     service.ask_leader(at, import).await
 }
 
-async fn append(
-    service: &Service,
-    at: TopicPartition,
-    extension: Extension,
-    body: Bytes,
-) -> ServiceResult<()> {
-    let check = move || batches_to_import(body, extension.from, Some(extension.next));
-    let batches = tokio::task::spawn_blocking(check)
-        .await
-        .map_err(|error| internal("check the batches", &error))?
-        .map_err(|error| invalid(error.to_string()))?;
-
-    let inner = &service.broker.inner;
-    if inner.store.storage_full() {
-        return Err(append_error(&AppendError::StorageFull, at.partition));
-    }
-    let appended = inner
-        .replicas
-        .import(at, batches, Some(extension.generation), COMMIT_WAIT)
-        .await;
-    appended
-        .map(drop)
-        .map_err(|error| append_error(&error, at.partition))
-}
-
 impl Operation for ImportMirror {
     /// The end of the log, once that is committed.
     type Reply = Offset;
@@ -102,7 +77,13 @@ impl Operation for ImportMirror {
         let continues = view.log_end == extension.from;
         let mut end = view.log_end;
         if continues && extension.next > end {
-            append(service, at, extension, batches).await?;
+            let import = ImportRecords {
+                partition: at,
+                from: end,
+                end: Some(extension.next),
+                batches,
+            };
+            append(service, import, Some(generation), COMMIT_WAIT).await?;
             end = extension.next;
         }
 
