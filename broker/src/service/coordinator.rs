@@ -2,95 +2,14 @@
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::error::{
-    ServiceError, ServiceResult, consumer_required, group as group_error, unavailable,
-};
+use crate::service::error::{ServiceResult, group as group_error, unavailable};
 use crate::service::router::attempts::{Attempts, Destination};
-use crate::service::topics::Topic;
 use pubsub_core::group::requests::{self, Request};
-use pubsub_core::group::{GroupDescription, GroupError, GroupRequest, Held, JoinTopic, Reader};
-use pubsub_core::ids::{ConsumerId, GroupId};
-use pubsub_core::limits::{INSTANCE_BYTES_MAX, PUBLISH_TIMEOUT_MS_DEFAULT};
+use pubsub_core::group::{GroupDescription, GroupError, GroupRequest};
+use pubsub_core::ids::GroupId;
+use pubsub_core::limits::PUBLISH_TIMEOUT_MS_DEFAULT;
 use std::time::Duration;
 use tokio::time::Instant;
-
-/// Determines the kind of reader from a request's `group_id` and `consumer_id`.
-///
-/// # Errors
-/// 400 if `group_id` is set without `consumer_id`.
-pub(crate) fn reader(
-    group: Option<GroupId>,
-    consumer: Option<&ConsumerId>,
-) -> ServiceResult<Reader> {
-    match (group, consumer) {
-        (Some(_), None) => Err(consumer_required()),
-        (Some(group), Some(_)) => Ok(Reader::Group(group)),
-        (None, Some(consumer)) => Ok(Reader::Consumer(consumer.clone())),
-        (None, None) => Ok(Reader::Anonymous),
-    }
-}
-
-/// The identity of a consumer that polls, streams or subscribes.
-pub(crate) struct Identity {
-    pub(crate) reader: Reader,
-    pub(crate) consumer: Option<ConsumerId>,
-    /// An optional id that distinguishes processes with the same consumer name.
-    pub(crate) instance: Option<String>,
-    /// The last member epoch that the consumer received, if it was a member before.
-    pub(crate) member_epoch: Option<u64>,
-}
-
-impl Identity {
-    /// Builds the request that acquires or renews this consumer's membership. `held` is the
-    /// member's epoch and the partitions that it owns. If `held` is `None`, the request uses the
-    /// epoch in `self.member_epoch`, if there is one.
-    pub(super) fn join(
-        &self,
-        topic: &Topic,
-        standby: bool,
-        anew: bool,
-        held: Option<Held>,
-    ) -> JoinTopic {
-        let held = held.or(self.member_epoch.map(|member_epoch| Held {
-            member_epoch,
-            owned: None,
-        }));
-        JoinTopic {
-            reader: self.reader.clone(),
-            consumer: self.consumer.clone(),
-            topic: topic.id,
-            partitions: topic.partitions(),
-            standby,
-            held,
-            anew,
-            instance: self.instance.clone(),
-            session_ms: None,
-            profile: None,
-            spread: false,
-        }
-    }
-}
-
-/// Validates an instance id, which distinguishes consumers that share a name.
-///
-/// # Errors
-/// 422 if the id is empty, is too long, or has an invalid character. The error names `place` as the
-/// part of the request that holds the id.
-pub(crate) fn instance(text: String, place: &str) -> ServiceResult<String> {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    if (1..=INSTANCE_BYTES_MAX).contains(&text.len()) && text.bytes().all(plain) {
-        return Ok(text);
-    }
-    let msg = format!(
-        "set instance to a random string of 1 to {INSTANCE_BYTES_MAX} letters, digits, '.', \
-        '_' or '-'"
-    );
-    Err(ServiceError::field(
-        "value_error",
-        &[place, "instance"],
-        msg,
-    ))
-}
 
 impl Service {
     /// Sends a request to a group's coordinator. While no coordinator is available, retries until

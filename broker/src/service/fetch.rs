@@ -24,7 +24,7 @@ use crate::service::topics::Topic;
 use pubsub_core::control::image::{Image, PartitionEntry};
 use pubsub_core::group::Reader;
 use pubsub_core::ids::{
-    BrokerId, ConsumerId, GroupId, LeaderEpoch, Offset, TopicName, TopicPartition,
+    BrokerId, ConsumerId, GroupId, LeaderEpoch, Offset, TopicId, TopicName, TopicPartition,
 };
 use pubsub_core::isolation::Isolation;
 use pubsub_core::memory::READ_BYTES;
@@ -87,6 +87,14 @@ impl Cursor {
             committed: -1,
             bytes_max: usize::MAX,
             leader_epoch: None,
+        }
+    }
+
+    /// Returns the cursor of a reader that may have committed an offset.
+    pub(super) fn of_reader(topic: TopicId, partition: u32, from: Offset, committed: i64) -> Self {
+        Self {
+            committed,
+            ..Self::new(TopicPartition { topic, partition }, from)
         }
     }
 

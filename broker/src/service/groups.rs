@@ -5,12 +5,13 @@ pub(crate) mod reset;
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::coordinator::{Identity, coordinator_deadline, instance, reader};
+use crate::service::coordinator::coordinator_deadline;
 use crate::service::dead_letters::work_status;
 use crate::service::error::{ServiceError, ServiceResult, group as group_error, past_the_end};
+use crate::service::reader::{Identity, Joining, ReaderSession, Rewind, instance, reader};
 use crate::service::topics::Topic;
 use pubsub_core::control::image::Image;
-use pubsub_core::group::{CommitOffset, GroupError, Held, Joined, Reader, requests};
+use pubsub_core::group::{GroupError, Held, Joined, Reader, requests};
 use pubsub_core::ids::{GroupId, Offset, TopicId, TopicPartition};
 use pubsub_core::partition::Role;
 use pubsub_core::wire::admin::{
@@ -52,15 +53,20 @@ pub(crate) async fn subscribe(
         instance,
         member_epoch: None,
     };
-    let join = who.join(&topic, request.standby, anew, held);
+    let how = Joining {
+        standby: request.standby,
+        anew,
+        held,
+        ..Joining::default()
+    };
     let Joined {
         member_epoch,
         partitions,
         positioned,
         session_timeout_ms,
         ..
-    } = cx
-        .join_with_own_offsets(join, |join| service.group(join, coordinator_deadline()))
+    } = ReaderSession::new(service, cx, &who)
+        .join(&topic, how, coordinator_deadline())
         .await?;
 
     let image = service.image().await?;
@@ -151,20 +157,15 @@ pub(crate) async fn commit(
         (None, Some(consumer)) => Reader::Consumer(consumer.clone()),
         (None, None) => Reader::Anonymous,
     };
-    let commit = CommitOffset {
+    let who = Identity {
         reader,
         consumer: request.consumer_id,
-        topic: topic.id,
-        partition,
-        offset,
-        member_epoch: request.member_epoch,
-        again: false,
         instance,
-        annotation: None,
-        transaction: None,
+        member_epoch: request.member_epoch,
     };
-    let committed = service
-        .group(cx.own_commit(commit)?, coordinator_deadline())
+    let until = coordinator_deadline();
+    let committed = ReaderSession::new(service, cx, &who)
+        .commit(tp, offset, who.member_epoch, Rewind::Allowed, until)
         .await?;
 
     Ok(Committed {

@@ -1,78 +1,40 @@
-//! The poll operation: joins a group or renews the membership, and reads after the committed
-//! offsets.
+//! The poll operation: joins a group or renews the membership, and waits for unread records.
 
 pub(crate) mod members;
-pub(crate) mod selected;
 mod starts;
+pub(crate) mod topic;
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::coordinator::Identity;
-use crate::service::error::{ServiceError, ServiceResult, group as group_error};
+use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::fetch::rotation::Filled;
-use crate::service::fetch::{Cursor, Reading, beyond, is_beyond, sticky};
-use crate::service::groups::behind;
+use crate::service::fetch::{Cursor, Reading, beyond, is_beyond, nobody};
+use crate::service::reader::{Identity, RENEW_EVERY, ReaderSession, STANDBY_PAUSE, is_gone};
 use crate::service::topics::Topic;
-use futures::TryFutureExt;
 use pubsub_core::filter::Filter;
-use pubsub_core::group::{GroupError, Reader};
-use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
-use pubsub_core::limits::GROUP_SESSION_MS;
-use pubsub_core::wire::error::ProblemCode;
-use std::collections::BTreeMap;
+use pubsub_core::ids::{BrokerId, TopicId, TopicPartition};
+use pubsub_core::peer::Start;
+use pubsub_core::position::Position;
+use pubsub_core::selector::Selector;
+use starts::SelectedReader;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
+use topic::OneTopic;
 
-/// How often a standby (a group member that has no partitions) checks whether a partition has
-/// become free.
-pub(super) const STANDBY_PAUSE: Duration = Duration::from_millis(500);
-
-/// How long the group's coordinator may be unavailable before the reader gets an error.
-pub(super) const COORDINATOR_WAIT: Duration = Duration::from_millis(1_000);
-
-/// The timeout for looking up a reader's committed offset when the reader has specified its own
-/// start offset. The committed offset is then only reported in the response, and is not needed for
-/// the read.
-const POSITION_WAIT: Duration = Duration::from_millis(250);
-
-/// Explicit start offsets, which a reader uses instead of resuming after its committed offsets.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct From {
-    all: Option<Offset>,
-    each: BTreeMap<u32, Offset>,
-}
-
-impl From {
-    /// Parses either one offset for all partitions, such as `12`, or a list of `partition:offset`
-    /// pairs, such as `0:12,3:7`.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
-        if let Ok(all) = text.parse() {
-            return Some(Self {
-                all: Some(all),
-                each: BTreeMap::new(),
-            });
-        }
-        let pairs = text.split(',').map(|pair| {
-            let (partition, offset) = pair.split_once(':')?;
-            Some((partition.parse().ok()?, offset.parse().ok()?))
-        });
-        Some(Self {
-            all: None,
-            each: pairs.collect::<Option<_>>()?,
-        })
-    }
-
-    fn of(&self, partition: u32) -> Option<Offset> {
-        self.each.get(&partition).copied().or(self.all)
-    }
+/// What a poll reads.
+pub(crate) enum Source {
+    Topic(OneTopic),
+    /// The topics that match, and where to start in those that matched when the reader began.
+    Selector(Selector, Start),
 }
 
 /// The parameters of a poll.
 pub(crate) struct PollOptions {
-    pub(crate) topic: String,
-    pub(crate) partition: Option<u32>,
+    pub(crate) source: Source,
+    /// Where the previous poll of a selector ended.
+    pub(crate) position: Option<Position>,
     pub(crate) who: Identity,
-    pub(crate) from: From,
     /// Empty unless the reader has neither a group nor a consumer id.
     pub(crate) filter: Filter,
     pub(crate) records_max: u32,
@@ -81,199 +43,215 @@ pub(crate) struct PollOptions {
     pub(crate) prefer: Option<BrokerId>,
 }
 
-/// Waits until there are records that the reader has not read yet, and returns them.
-pub(crate) async fn run(
-    service: &Service,
-    cx: &Context,
-    wanted: &PollOptions,
-) -> ServiceResult<(Topic, Filled)> {
-    cx.may_consume(&wanted.topic, wanted.who.reader.group())?;
-    let topic = service.topic(cx, &wanted.topic).await?;
-    if let Some(partition) = wanted.partition {
-        topic.partition(partition)?;
-    } else if wanted.from.all.is_some_and(|offset| offset > 0) && topic.partitions() > 1 {
-        let count = topic.partitions();
-        let msg = format!(
-            "the topic has {count} partitions, each with its own offsets: specify a partition, or use \
-             partition:offset pairs"
-        );
-        return Err(ServiceError::field(
-            "value_error",
-            &["query", "from_offset"],
-            msg,
-        ));
-    }
-    let reading = Reading {
-        group: wanted.who.reader.group(),
-        prefer: wanted.prefer,
-        newest: wanted.prefer.is_none(),
-        sticky: sticky(&wanted.who.reader, wanted.who.consumer.as_ref()),
-        records_max: wanted.records_max,
-        bytes_max: wanted.bytes_max,
-        ..Reading::of(service, &topic, cx)
-    };
-    let filled = Poll {
-        service,
-        topic: &topic,
-        wanted,
-        reading,
-    }
-    .run()
-    .await?;
-    Ok((topic, filled))
+/// What a poll reads, until it selects its topics again.
+#[derive(Default)]
+pub(crate) struct Assignment {
+    cursors: Vec<Cursor>,
+    pub(crate) member_epochs: BTreeMap<TopicId, u64>,
+    /// Why a topic, or one of its partitions, has no cursor.
+    pub(crate) errors: BTreeMap<TopicId, ServiceError>,
 }
 
-/// A poll in progress.
-struct Poll<'a> {
-    service: &'a Service,
-    topic: &'a Topic,
+/// A poll in progress, and then its result.
+pub(crate) struct Poll<'a> {
+    session: ReaderSession<'a>,
     wanted: &'a PollOptions,
-    reading: Reading<'a>,
+    deadline: Instant,
+    /// The version of the metadata in which a selector matched `topics`.
+    version: u64,
+    pub(crate) topics: Vec<Topic>,
+    pub(crate) assignment: Assignment,
+    /// With a selector, the reader's position before the returned records.
+    pub(crate) position: Option<Position>,
 }
 
-impl Poll<'_> {
-    async fn run(&self) -> ServiceResult<Filled> {
-        let deadline = Instant::now() + self.wanted.timeout;
-        let group = matches!(self.wanted.who.reader, Reader::Group(_));
+impl<'a> Poll<'a> {
+    pub(crate) fn new(service: &'a Service, cx: &'a Context, wanted: &'a PollOptions) -> Self {
+        Self {
+            session: ReaderSession::new(service, cx, &wanted.who),
+            wanted,
+            deadline: Instant::now() + wanted.timeout,
+            version: 0,
+            topics: Vec::new(),
+            assignment: Assignment::default(),
+            position: wanted.position.clone(),
+        }
+    }
+
+    /// Waits until there are records that the reader has not read yet, and returns them.
+    pub(crate) async fn run(&mut self) -> ServiceResult<Filled> {
+        let service = self.session.service;
+        if let Source::Topic(one) = &self.wanted.source {
+            self.topics.push(one.find(self.session).await?);
+        }
+
         loop {
-            // Check authorization in every iteration. A standby member has no partitions, so it
-            // never reaches the authorization check of a read. It must still leave the group when
-            // its grant is revoked.
-            self.reading
-                .cx
-                .may_consume(self.topic.name.as_str(), self.reading.group)?;
-            let cursors = match self.cursors(deadline).await {
-                // This broker is stopping, so return an empty response instead of an error. Polls
-                // that are waiting for records get the same response during shutdown. The reader
-                // then continues at another broker.
-                Err(ServiceError(problem))
-                    if problem.status == 503 && self.service.is_stopping() =>
-                {
-                    vec![]
-                }
-                found => found?,
+            if let Err(error) = self.assign().await {
+                return self.without_assignment(error);
+            }
+
+            let until = self.wait_end();
+            let filled = tokio::select! {
+                biased;
+                read = self.read(until) => read?,
+                () = self.await_other_topics(until) => continue,
             };
-            // Stop waiting in time to renew the group session. If the session expired, the reader
-            // would lose its partitions.
-            let renew = Instant::now() + Duration::from_millis(GROUP_SESSION_MS / 3);
-            let mut until = if group { deadline.min(renew) } else { deadline };
-            if cursors.is_empty() {
-                until = until.min(Instant::now() + STANDBY_PAUSE);
-                tokio::time::sleep_until(until).await;
-                if Instant::now() >= deadline || self.service.is_stopping() {
-                    return Ok(Filled::default());
+            check_offsets(&self.topics, &filled)?;
+            if let Some(position) = &mut self.position {
+                for (cursor, page) in &filled.pages {
+                    position.set(cursor.at.topic, page.partition, Some(page.from));
                 }
-                continue;
+                note_failures(&mut self.assignment, &filled);
             }
-            let filter = &self.wanted.filter;
-            let filled = self.reading.scan(cursors, filter, until).await?;
-            let pages = &filled.pages;
-            if let Some((_, page)) = pages
-                .iter()
-                .find(|(_, page)| is_beyond(page.from, page.log_end))
-            {
-                return Err(beyond(
-                    &self.topic.name,
-                    page.partition,
-                    page.from,
-                    page.log_end,
-                ));
-            }
-            let over = Instant::now() >= deadline || self.service.is_stopping();
+
+            let now = Instant::now();
+            let has_records = filled.pages.iter().any(|(_, page)| !page.is_empty());
             // A scan returns even without a match, because its reader needs to know where it stopped.
-            if over || !filter.is_empty() || pages.iter().any(|(_, page)| !page.is_empty()) {
+            let is_scan_spent =
+                !self.wanted.filter.is_empty() && !filled.pages.is_empty() && now < until;
+            if has_records || is_scan_spent || now >= self.deadline || service.is_stopping() {
                 return Ok(filled);
             }
         }
     }
 
-    /// Returns the reader's current positions. For a group, also joins it or renews the membership.
-    async fn cursors(&self, deadline: Instant) -> ServiceResult<Vec<Cursor>> {
-        let join = self.wanted.who.join(self.topic, false, false, None);
-        let retry_until = deadline.max(Instant::now() + COORDINATOR_WAIT);
-        let given =
-            self.wanted.from.all.is_some() && !matches!(self.wanted.who.reader, Reader::Group(_));
-        let reply = if self.wanted.who.reader == Reader::Anonymous
-            && self.service.has_lost_coordinators()
-        {
-            // The coordinators are unreachable, but an anonymous reader (one with neither a group
-            // nor a consumer id) does not depend on them. Continue without committed offsets.
-            None
-        } else if given {
-            // The reader gave a start offset, so its committed offset is needed only for the
-            // response. The read therefore continues even if the coordinator is unavailable.
-            let until = Instant::now() + POSITION_WAIT;
-            let ask = |join| {
-                self.service
-                    .broker
-                    .group(join, until)
-                    .map_err(|error| group_error(&error))
-            };
-            match self.reading.cx.join_with_own_offsets(join, ask).await {
-                Err(error)
-                    if matches!(
-                        error.code(),
-                        ProblemCode::Unavailable | ProblemCode::OutcomeUnknown
-                    ) =>
-                {
-                    None
-                }
-                reply => Some(reply?),
+    /// Joins or renews, and determines where to read.
+    async fn assign(&mut self) -> ServiceResult<()> {
+        let Self {
+            session, deadline, ..
+        } = *self;
+        match &self.wanted.source {
+            Source::Topic(one) => {
+                self.assignment.cursors = one.cursors(session, &self.topics[0], deadline).await?;
             }
-        } else {
-            Some(
-                self.reading
-                    .cx
-                    .join_with_own_offsets(join, |join| self.service.group(join, retry_until))
-                    .await?,
-            )
-        };
-        let partitions = match reply {
-            Some(joined) => joined.partitions,
-            None => (0..self.topic.partitions())
-                .map(|partition| (partition, -1))
-                .collect(),
-        };
-        if let Some(wanted) = self.wanted.partition
-            && !partitions.iter().any(|(partition, _)| *partition == wanted)
-        {
-            return Err(group_error(&GroupError::Fenced).partition(wanted));
+            Source::Selector(selector, from) => {
+                let selection = session.select(selector).await?;
+                let mut position = self.position.clone().unwrap_or_default();
+                selection.inherit(&mut position);
+                (self.topics, self.version) = (selection.topics, selection.version);
+
+                let reader = SelectedReader {
+                    session,
+                    selector,
+                    from: *from,
+                    deadline,
+                };
+                let is_first = self.position.is_none();
+                let assigned = reader.assign(&self.topics, self.version, &mut position, is_first);
+                self.assignment = Box::pin(assigned).await?;
+                self.position = Some(position);
+            }
         }
-        let chosen = partitions
-            .into_iter()
-            .filter(|(no, _)| self.wanted.partition.is_none_or(|wanted| wanted == *no));
-        let cursor = |(partition, committed): (u32, i64)| {
-            let at = TopicPartition {
-                topic: self.topic.id,
-                partition,
-            };
-            Cursor {
-                committed,
-                ..Cursor::new(
-                    at,
-                    self.wanted.from.of(partition).unwrap_or(behind(committed)),
-                )
-            }
+        Ok(())
+    }
+
+    /// A stopping broker responds without records, and the reader continues at another. A reader of
+    /// a selector needs a position for that, or it would lose its start.
+    fn without_assignment(&mut self, error: ServiceError) -> ServiceResult<Filled> {
+        let has_start = matches!(self.wanted.source, Source::Topic(_)) || self.position.is_some();
+        let is_stopping = error.0.status == 503 && self.session.service.is_stopping();
+        if !is_stopping || !has_start || self.topics.is_empty() {
+            return Err(error);
+        }
+
+        let errors = self.topics.iter().map(|topic| (topic.id, error.clone()));
+        self.assignment.errors = errors.collect();
+        Ok(Filled::default())
+    }
+
+    /// Returns when to stop waiting for records, in order to renew the session or to try again for
+    /// partitions that the reader does not have.
+    fn wait_end(&self) -> Instant {
+        let is_standby = self.assignment.cursors.is_empty() && !self.topics.is_empty();
+        let pause = if is_standby || !self.assignment.errors.is_empty() {
+            STANDBY_PAUSE
+        } else if self.wanted.who.reader.group().is_some() {
+            RENEW_EVERY
+        } else {
+            return self.deadline;
         };
-        Ok(chosen.map(cursor).collect())
+        self.deadline.min(Instant::now() + pause)
+    }
+
+    async fn read(&self, until: Instant) -> ServiceResult<Filled> {
+        let Self {
+            session, wanted, ..
+        } = *self;
+        let cursors = self.assignment.cursors.clone();
+        if cursors.is_empty() {
+            session.pause(until).await;
+            return Ok(Filled::default());
+        }
+
+        let reading = Reading {
+            prefer: wanted.prefer,
+            newest: wanted.prefer.is_none(),
+            ..session.reading(&self.topics, (wanted.records_max, wanted.bytes_max))
+        };
+        match reading.scan(cursors, &wanted.filter, until).await {
+            Err(error) if is_gone(&error) && matches!(wanted.source, Source::Selector(..)) => {
+                session
+                    .pause(until.min(Instant::now() + STANDBY_PAUSE))
+                    .await;
+                Ok(Filled::default())
+            }
+            read => read,
+        }
+    }
+
+    /// Returns when the selector matches other topics or partitions. Never returns after `until`,
+    /// so that it cannot cancel a read that is about to end.
+    async fn await_other_topics(&self, until: Instant) {
+        let Source::Selector(selector, _) = &self.wanted.source else {
+            return std::future::pending().await;
+        };
+        let service = self.session.service;
+        let known = shape(&self.topics);
+        let mut version = self.version;
+        loop {
+            service.await_image_after(version, until).await;
+            if Instant::now() >= until || service.is_stopping() {
+                return std::future::pending().await;
+            }
+
+            match self.session.select(selector).await {
+                Ok(selection) if shape(&selection.topics) == known => version = selection.version,
+                Ok(_) | Err(_) => return,
+            }
+        }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
+/// Returns each topic's id and number of partitions.
+fn shape(topics: &[Topic]) -> Vec<(TopicId, u32)> {
+    let shape_of = |topic: &Topic| (topic.id, topic.partitions());
+    topics.iter().map(shape_of).collect()
+}
 
-    #[test]
-    fn a_start_is_one_offset_or_one_for_each_partition() {
-        assert_eq!(From::parse("12").unwrap().of(5), Some(12));
-        let each = From::parse("0:12,3:7").unwrap();
-        assert_eq!(
-            (each.of(0), each.of(3), each.of(1)),
-            (Some(12), Some(7), None)
-        );
-        for text in ["-1", "x", "0:", "1:2,", "1180591620717411303424"] {
-            assert_eq!(From::parse(text), None, "{text}");
+/// Rejects a position that is far past the end of a partition.
+fn check_offsets(topics: &[Topic], filled: &Filled) -> ServiceResult<()> {
+    for (cursor, page) in &filled.pages {
+        if is_beyond(page.from, page.log_end)
+            && let Some(topic) = topics.iter().find(|topic| topic.id == cursor.at.topic)
+        {
+            return Err(beyond(&topic.name, page.partition, page.from, page.log_end));
+        }
+    }
+    Ok(())
+}
+
+/// Records an error for each topic with an assigned partition that was not read.
+fn note_failures(assignment: &mut Assignment, filled: &Filled) {
+    for (cursor, error) in &filled.failed {
+        assignment.errors.insert(cursor.at.topic, error.clone());
+    }
+
+    let pages = filled.pages.iter();
+    let read: BTreeSet<TopicPartition> = pages.map(|(cursor, _)| cursor.at).collect();
+    for cursor in &assignment.cursors {
+        if !read.contains(&cursor.at) {
+            let error = assignment.errors.entry(cursor.at.topic);
+            error.or_insert_with(|| nobody(cursor.at.partition));
         }
     }
 }

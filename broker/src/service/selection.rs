@@ -6,7 +6,6 @@ use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::topics::Topic;
 use pubsub_core::access::{Action, What};
 use pubsub_core::control::image::Image;
-use pubsub_core::group::Reader;
 use pubsub_core::limits::SELECTED_PARTITIONS_MAX;
 use pubsub_core::position::Position;
 use pubsub_core::selector::Selector;
@@ -16,9 +15,6 @@ use tokio::time::Instant;
 
 /// The maximum number of selectors whose matches are cached.
 const CACHED_SELECTORS_MAX: usize = 256;
-/// The maximum number of topics that a selector may match for a member of a consumer group. Each
-/// join rebalances and stores the whole group, so more would occupy a coordinator that groups share.
-const MEMBER_TOPICS_MAX: usize = 200;
 
 /// The topics that a selector matches, and that the caller may read.
 pub(crate) struct Selection {
@@ -36,23 +32,6 @@ impl Selection {
                 position.inherit(topic.id, inherited);
             }
         }
-    }
-
-    /// Checks that `reader` may join all of these topics.
-    ///
-    /// # Errors
-    /// 422 if the reader is a group, and there are more than [`MEMBER_TOPICS_MAX`] topics.
-    pub(super) fn joinable_by(self, reader: &Reader) -> ServiceResult<Self> {
-        let count = self.topics.len();
-        if reader.group().is_none() || count <= MEMBER_TOPICS_MAX {
-            return Ok(self);
-        }
-
-        let msg = format!(
-            "{count} topics match, and the limit for a consumer group is {MEMBER_TOPICS_MAX}: use a \
-             narrower pattern, workers, or a consumer_id without a group"
-        );
-        Err(ServiceError::field("value_error", &["topics"], msg))
     }
 }
 

@@ -11,11 +11,11 @@ mod member;
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::coordinator::Identity;
 use crate::service::error::ServiceResult;
 use crate::service::fetch::rotation::Filled;
 use crate::service::fetch::{beyond, is_beyond};
 use crate::service::memory::Lease;
+use crate::service::reader::{Identity, ReaderSession};
 use crate::service::tails::Encode;
 use crate::service::topics::Topic;
 use at_tail::AtTail;
@@ -168,6 +168,10 @@ impl Follower {
         Ok((follower, changes))
     }
 
+    fn session(&self) -> ReaderSession<'_> {
+        ReaderSession::new(&self.service, &self.cx, &self.wanted.who)
+    }
+
     pub(crate) fn is_member(&self) -> bool {
         matches!(self.wanted.who.reader, Reader::Group(_))
     }
@@ -207,7 +211,7 @@ impl Follower {
     fn authorize(&self) -> ServiceResult<()> {
         let group = self.wanted.who.reader.group();
         if self.lanes.is_empty() {
-            return may_read_selected(&self.cx, &self.wanted.who.reader);
+            return self.session().may_select();
         }
 
         let mut lanes = self.lanes.iter();
@@ -228,9 +232,7 @@ impl Follower {
         let Some(selected) = self.lanes.selected() else {
             return Ok(());
         };
-        let selector = &selected.selector;
-        let selection = self.service.select_topics(&self.cx, selector).await?;
-        let selection = selection.joinable_by(&self.wanted.who.reader)?;
+        let selection = self.session().select(&selected.selector).await?;
 
         if !self.lanes.have_layout_of(&selection.topics) {
             self.leave_tails();
@@ -276,14 +278,6 @@ fn after(milliseconds: RangeInclusive<u64>) -> Instant {
     Instant::now() + Duration::from_millis(rand::random_range(milliseconds))
 }
 
-/// Requires the permissions that a reader of a selector needs even if no topic matches.
-fn may_read_selected(cx: &Context, reader: &Reader) -> ServiceResult<()> {
-    match reader.group() {
-        Some(group) => cx.may_use_group(group.as_str()),
-        None => cx.is_authenticated(),
-    }
-}
-
 /// Rejects a start offset that is far past the end of the log.
 async fn check_start(
     service: &Service,
@@ -319,9 +313,8 @@ async fn select_first(
     wanted: &StreamOptions,
 ) -> ServiceResult<Lanes> {
     let reader = &wanted.who.reader;
-    may_read_selected(cx, reader)?;
-    let selection = service.select_topics(cx, &selector).await?;
-    let selection = selection.joinable_by(reader)?;
+    let session = ReaderSession::new(service, cx, &wanted.who);
+    let selection = session.select(&selector).await?;
     let topics = &selection.topics;
 
     let first_topics = match reader {

@@ -5,8 +5,7 @@ use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
 use pubsub_core::access::{Action, What};
 use pubsub_core::backup::Progress;
-use pubsub_core::group::requests::{self, Request};
-use pubsub_core::group::{CommitOffset, JoinTopic, Joined, Reader};
+use pubsub_core::group::Reader;
 use pubsub_core::ids::ConsumerId;
 use pubsub_core::record::Batch;
 use pubsub_core::tenancy::{
@@ -50,49 +49,6 @@ impl Context {
             "this id is not from a delayed publish of the caller's tenant: cancelling it needs `manage` on topic {topic}"
         );
         Err(ServiceError::new(ProblemCode::Forbidden, detail))
-    }
-
-    /// Sends a join request to the coordinator by calling `ask`. For a reader without a group, the
-    /// consumer id is first scoped to the caller's tenant, so that each tenant has separate
-    /// committed offsets.
-    ///
-    /// # Errors
-    /// 422 for a reserved consumer id, and any error of `ask`.
-    pub(super) async fn join_with_own_offsets<F: Future<Output = ServiceResult<Joined>>>(
-        &self,
-        join: JoinTopic,
-        ask: impl Fn(Request<Joined>) -> F,
-    ) -> ServiceResult<Joined> {
-        let Some(id) = self.own_consumer(&join.reader)? else {
-            return ask(requests::join(join)).await;
-        };
-        let scoped = JoinTopic {
-            reader: Reader::Consumer(id.clone()),
-            consumer: Some(id),
-            ..join.clone()
-        };
-        let mut joined = ask(requests::join(scoped)).await?;
-
-        // If the tenant-scoped consumer id lacks some offsets, fall back to the unscoped id. The
-        // consumer may have committed offsets before its principal joined the tenant.
-        if joined.lacks_offsets() {
-            let earlier = ask(requests::join(join)).await?;
-            joined.inherit_offsets(&earlier);
-        }
-        Ok(joined)
-    }
-
-    /// Builds the coordinator request for a commit. For a reader without a group, the consumer id
-    /// is scoped to the caller's tenant, so that each tenant has separate committed offsets.
-    ///
-    /// # Errors
-    /// 422 for a reserved consumer id.
-    pub(super) fn own_commit(&self, mut commit: CommitOffset) -> ServiceResult<Request<i64>> {
-        if let Some(id) = self.own_consumer(&commit.reader)? {
-            commit.reader = Reader::Consumer(id.clone());
-            commit.consumer = Some(id);
-        }
-        Ok(requests::commit(commit))
     }
 
     /// Returns the consumer id under which a reader's offsets are stored for the caller's tenant.

@@ -303,3 +303,33 @@ async fn parameters_for_the_other_kind_of_poll_are_refused() {
         refused.expect_problem(422, "VALIDATION_FAILED");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopping_broker_without_coordinators_ends_both_kinds_of_poll_without_an_error() {
+    if !pubsub_tests::simulation::is_active() {
+        eprintln!("skipped outside the simulation");
+        return;
+    }
+    let cluster = Arc::new(Cluster::ready(Settings::default()).await);
+    create(&cluster, "orders", "rf=3").await;
+    let query = "topics=orders&consumer_id=one&timeout_ms=0";
+    let first = poll(&cluster, 1, query).await;
+    let continued = after(query, &first);
+
+    cluster.kill9(2);
+    cluster.kill9(3);
+    eventually("no coordinator responds", TIMEOUT, async || {
+        let response = get(&cluster, 1, &format!("/poll?{continued}")).await;
+        ensure!(response.status == 503, "{response}");
+        Ok(())
+    })
+    .await;
+
+    let single = poll(&cluster, 1, "topic=orders&consumer_id=one&timeout_ms=0");
+    let selected = poll(&cluster, 1, &continued);
+    let (stopped, single, selected) = tokio::join!(cluster.sigterm(1), single, selected);
+    stopped.unwrap();
+    assert_eq!(single["records"], json!([]));
+    assert_eq!(selected["position"], first["position"]);
+    assert!(selected["topics"][0]["error"].is_string(), "{selected}");
+}

@@ -4,8 +4,8 @@
 use crate::auth::{Denied, Principal};
 use crate::http::serve::Call;
 use crate::http::serve::origin::is_proxied_https;
+use crate::service::caller::{Session, action, describe};
 use crate::service::error::ServiceResult;
-use crate::service::session::{Session, action, describe};
 use axum::Json;
 use axum::extract::MatchedPath;
 use axum::response::{IntoResponse, Response};

@@ -6,15 +6,14 @@ use crate::http::read::selected;
 use crate::http::serve::leased::leased;
 use crate::http::serve::query::Query;
 use crate::http::serve::{App, Call};
-use crate::service::coordinator::{Identity, instance, reader};
 use crate::service::error::{ServiceError, ServiceResult, UNKNOWN_FIELD};
 use crate::service::fetch::Cursor;
 use crate::service::fetch::rotation::Filled;
 use crate::service::page::Page;
 use crate::service::poll::members::selector;
-use crate::service::poll::selected::SelectedOptions;
-use crate::service::poll::{self, From, PollOptions};
-use crate::service::topics::Topic;
+use crate::service::poll::topic::{From, OneTopic};
+use crate::service::poll::{Poll, PollOptions, Source};
+use crate::service::reader::{Identity, instance, reader};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::HeaderValue;
@@ -82,32 +81,26 @@ const TIMEOUT_MS_DEFAULT: u64 = 15_000;
     )
 )]
 pub(crate) async fn poll(State(app): State<App>, call: Call) -> ServiceResult<Response> {
-    let mut wanted = match wanted(&call)? {
-        Wanted::Topic(wanted) => wanted,
-        Wanted::Selected(wanted) => return Box::pin(selected::poll(&app, &call.cx, &wanted)).await,
+    let mut wanted = wanted(&call)?;
+    let Source::Topic(OneTopic { name, .. }) = &wanted.source else {
+        return Box::pin(selected::poll(&app, &call.cx, &wanted)).await;
     };
     let mut cx = call.cx;
     if wanted.who.reader == Reader::Anonymous {
         let filter = std::mem::take(&mut wanted.filter);
-        (cx, wanted.filter) = cx.for_filtered_read(&wanted.topic, filter)?;
+        (cx, wanted.filter) = cx.for_filtered_read(name, filter)?;
     }
 
-    let (topic, filled) = poll::run(&app, &cx, &wanted).await?;
-    let (response, delivered) = respond(&topic, app.id, filled, &wanted);
+    let mut poll = Poll::new(&app, &cx, &wanted);
+    let filled = poll.run().await?;
+    let (response, delivered) = respond(name, app.id, filled, &wanted);
     if wanted.filter.is_empty() {
-        app.charge(&cx, topic.name.as_str(), Rate::Read, delivered);
+        app.charge(&cx, name, Rate::Read, delivered);
     }
     Ok(response)
 }
 
-/// The parameters of a poll, which reads either one topic or those that a selector matches.
-#[allow(clippy::large_enum_variant, reason = "it is unpacked at once")]
-enum Wanted {
-    Topic(PollOptions),
-    Selected(SelectedOptions),
-}
-
-fn wanted(call: &Call) -> ServiceResult<Wanted> {
+fn wanted(call: &Call) -> ServiceResult<PollOptions> {
     let mut query = call.query();
     let topics = query.text("topics").map(str::to_owned);
     let selected_start = topics.is_some().then(|| selected::start(&mut query));
@@ -148,29 +141,29 @@ fn wanted(call: &Call) -> ServiceResult<Wanted> {
         member_epoch,
     };
 
-    Ok(match topics.zip(selected_start) {
-        Some((topics, (from, position))) => Wanted::Selected(SelectedOptions {
-            selector: selector(&topics, "query")?,
-            who,
-            from,
+    let (source, position) = match topics.zip(selected_start) {
+        Some((topics, (from, position))) => (
+            Source::Selector(selector(&topics, "query")?, from),
             position,
-            filter,
-            records_max,
-            bytes_max,
-            timeout,
-            prefer,
-        }),
-        None => Wanted::Topic(PollOptions {
-            topic,
-            partition,
-            who,
-            from,
-            filter,
-            records_max,
-            bytes_max,
-            timeout,
-            prefer,
-        }),
+        ),
+        None => {
+            let one = OneTopic {
+                name: topic,
+                partition,
+                from,
+            };
+            (Source::Topic(one), None)
+        }
+    };
+    Ok(PollOptions {
+        source,
+        position,
+        who,
+        filter,
+        records_max,
+        bytes_max,
+        timeout,
+        prefer,
     })
 }
 
@@ -205,7 +198,7 @@ fn from_offset(query: &mut Query<'_>) -> From {
 
 /// Builds the poll response directly from the stored bytes of the records. Also returns the total
 /// size of the records in the response, in bytes.
-fn respond(topic: &Topic, me: BrokerId, filled: Filled, wanted: &PollOptions) -> (Response, usize) {
+fn respond(topic: &str, me: BrokerId, filled: Filled, wanted: &PollOptions) -> (Response, usize) {
     let Filled {
         pages,
         bytes_max,
@@ -220,7 +213,7 @@ fn respond(topic: &Topic, me: BrokerId, filled: Filled, wanted: &PollOptions) ->
         .unwrap_or(me);
     let delivered = write_polled(
         &mut out,
-        topic.name.as_str(),
+        topic,
         replica,
         &pages,
         &wanted.filter,

@@ -8,7 +8,7 @@ use crate::http::serve::query::Query;
 use crate::service::context::Context;
 use crate::service::error::ServiceResult;
 use crate::service::fetch::rotation::Filled;
-use crate::service::poll::selected::{self, Selected, SelectedOptions};
+use crate::service::poll::{Poll, PollOptions};
 use axum::response::Response;
 use pubsub_core::ids::TopicId;
 use pubsub_core::limits::GROUP_SESSION_MS;
@@ -60,24 +60,18 @@ pub(super) fn start(query: &mut Query<'_>) -> (Start, Option<Position>) {
 }
 
 /// Runs the poll, and writes a `PolledTopics` directly from the stored bytes of the records.
-pub(super) async fn poll(
-    app: &App,
-    cx: &Context,
-    wanted: &SelectedOptions,
-) -> ServiceResult<Response> {
-    let Selected {
-        topics,
-        member_epochs,
-        errors,
-        filled,
-        mut position,
-    } = selected::run(app, cx, wanted).await?;
+pub(super) async fn poll(app: &App, cx: &Context, wanted: &PollOptions) -> ServiceResult<Response> {
+    let mut poll = Poll::new(app, cx, wanted);
     let Filled {
         pages,
         bytes_max,
         lease,
         ..
-    } = filled;
+    } = poll.run().await?;
+    let topics = poll.topics;
+    let member_epochs = poll.assignment.member_epochs;
+    let errors = poll.assignment.errors;
+    let mut position = poll.position.unwrap_or_default();
 
     let mut described: BTreeMap<TopicId, SelectedTopic> = BTreeMap::new();
     for topic in &topics {

@@ -4,11 +4,11 @@
 use crate::service::Service;
 use crate::service::concurrency::concurrently;
 use crate::service::context::Context;
-use crate::service::coordinator::{Identity, coordinator_deadline, instance};
+use crate::service::coordinator::coordinator_deadline;
 use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::reader::{IN_FLIGHT_MAX, Identity, Joining, ReaderSession, instance};
 use crate::service::topics::Topic;
-use pubsub_core::feature::Feature;
-use pubsub_core::group::{JoinTopic, Joined, Reader, requests};
+use pubsub_core::group::{Joined, Reader, requests};
 use pubsub_core::limits::GROUP_SESSION_MS;
 use pubsub_core::selector::Selector;
 use pubsub_core::wire::error::ProblemCode;
@@ -16,9 +16,6 @@ use pubsub_core::wire::selected::{
     SubscribeTopics, SubscribedTopics, UnsubscribeTopics, UnsubscribedTopics,
 };
 use tokio::time::Instant;
-
-/// How many requests to coordinators or replicas one operation has in flight.
-pub(super) const IN_FLIGHT_MAX: usize = 64;
 
 /// Joins a group in every matching topic, or renews the memberships that exist.
 pub(crate) async fn subscribe(
@@ -31,39 +28,33 @@ pub(crate) async fn subscribe(
         .instance
         .map(|text| instance(text, "body"))
         .transpose()?;
-    cx.may_use_group(request.group_id.as_str())?;
-    let reader = Reader::Group(request.group_id);
-    let selection = service.select_topics(cx, &selector).await?;
-    let topics = selection.joinable_by(&reader)?.topics;
 
     let anew = instance.is_some() && request.member_epoch.is_none();
     let who = Identity {
-        reader,
+        reader: Reader::Group(request.group_id),
         consumer: Some(request.consumer_id),
         instance,
         member_epoch: request.member_epoch,
     };
-    let until = coordinator_deadline();
-    let mut joins = Vec::new();
-    for topic in &topics {
-        joins.push(join(service, cx, &who, topic, anew, until));
-    }
-    let replies = concurrently(IN_FLIGHT_MAX, joins).await;
+    let session = ReaderSession::new(service, cx, &who);
+    let topics = session.select(&selector).await?.topics;
+    let replies = join_each(
+        session,
+        topics.iter().collect(),
+        anew,
+        coordinator_deadline(),
+    )
+    .await?;
 
     let mut subscribed = SubscribedTopics::default();
     subscribed.session_timeout_ms = GROUP_SESSION_MS;
-    for (topic, reply) in topics.iter().zip(replies) {
-        match reply {
-            Ok(joined) => {
-                let partitions = joined.partitions.iter().map(|(partition, _)| *partition);
-                let name = topic.name.to_string();
-                subscribed.topics.insert(name, partitions.collect());
-                subscribed.member_epoch = subscribed.member_epoch.max(joined.member_epoch);
-            }
-            Err(error) if concerns_all_topics(&error) => return Err(error),
-            // The consumer is not a member in this topic. Its next poll joins, or reports why it
-            // cannot.
-            Err(_) => {}
+    for (topic, reply) in replies {
+        // After an error, the next poll joins the topic, or reports why it cannot.
+        if let Ok(joined) = reply {
+            let partitions = joined.partitions.iter().map(|(partition, _)| *partition);
+            let name = topic.name.to_string();
+            subscribed.topics.insert(name, partitions.collect());
+            subscribed.member_epoch = subscribed.member_epoch.max(joined.member_epoch);
         }
     }
     Ok(subscribed)
@@ -108,27 +99,33 @@ pub(crate) fn selector(text: &str, place: &str) -> ServiceResult<Selector> {
         .map_err(|error| ServiceError::field("value_error", &[place, "topics"], error.to_string()))
 }
 
-/// Joins one of a selector's topics, and returns the reader's partitions and committed offsets. A
-/// member is never refused for lack of a free partition, because it may get one in another topic.
-pub(super) async fn join(
-    service: &Service,
-    cx: &Context,
-    who: &Identity,
-    topic: &Topic,
+/// Joins topics of a selector, and returns the result for each.
+///
+/// # Errors
+/// Fails if an error is about the reader or its coordinator.
+pub(super) async fn join_each<'t>(
+    session: ReaderSession<'_>,
+    topics: Vec<&'t Topic>,
     anew: bool,
     until: Instant,
-) -> ServiceResult<Joined> {
-    cx.may_consume(topic.name.as_str(), who.reader.group())?;
-    let join = JoinTopic {
-        spread: service.reaches(Feature::Selectors),
-        ..who.join(topic, true, anew, None)
+) -> ServiceResult<Vec<(&'t Topic, ServiceResult<Joined>)>> {
+    let how = Joining {
+        is_selected: true,
+        anew,
+        ..Joining::default()
     };
-    cx.join_with_own_offsets(join, |join| service.group(join, until))
-        .await
+    let joins = topics.iter().map(|it| session.join(it, how.clone(), until));
+    let replies = concurrently(IN_FLIGHT_MAX, Vec::from_iter(joins)).await;
+
+    let mut errors = replies.iter().filter_map(|reply| reply.as_ref().err());
+    match errors.find(|error| concerns_all_topics(error)) {
+        Some(error) => Err(error.clone()),
+        None => Ok(topics.into_iter().zip(replies).collect()),
+    }
 }
 
 /// Returns whether the error of a join is about the reader or its coordinator, not about the topic.
-pub(super) fn concerns_all_topics(error: &ServiceError) -> bool {
+fn concerns_all_topics(error: &ServiceError) -> bool {
     match error.code() {
         ProblemCode::MemberFenced => error.0.taken_over == Some(true),
         code => !matches!(

@@ -1,36 +1,25 @@
 //! Determines which partitions a poll of several topics reads, and where it starts in each.
 
-use super::members::{IN_FLIGHT_MAX, concerns_all_topics, join};
-use crate::service::Service;
+use super::Assignment;
+use super::members::join_each;
 use crate::service::concurrency::concurrently;
-use crate::service::context::Context;
-use crate::service::coordinator::Identity;
-use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::error::ServiceResult;
 use crate::service::fetch::{Cursor, candidates, nobody};
 use crate::service::groups::{behind, check_end};
+use crate::service::reader::{IN_FLIGHT_MAX, ReaderSession, Rewind, without_offsets};
 use crate::service::topics::Topic;
 use pubsub_core::group::selectors::Matches;
-use pubsub_core::group::{CommitOffset, Joined, Reader};
+use pubsub_core::group::{Joined, Reader};
 use pubsub_core::ids::{Offset, TopicId, TopicPartition};
 use pubsub_core::peer::Start;
 use pubsub_core::position::{Position, Resume};
 use pubsub_core::selector::Selector;
-use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 /// How long looking up start offsets, or committing them, may delay the partitions that can be read.
 /// It is well below the session timeout.
 const STEP_TIME_MAX: Duration = Duration::from_secs(3);
-
-/// What a poll reads, until it selects its topics again.
-#[derive(Default)]
-pub(super) struct Assignment {
-    pub(super) cursors: Vec<Cursor>,
-    pub(super) member_epochs: BTreeMap<TopicId, u64>,
-    /// Why a topic, or one of its partitions, has no cursor.
-    pub(super) errors: BTreeMap<TopicId, ServiceError>,
-}
 
 /// An assigned partition whose start must be looked up or committed before it is read.
 struct Unstarted<'a> {
@@ -42,9 +31,7 @@ struct Unstarted<'a> {
 
 /// A reader of the topics that a selector matches.
 pub(super) struct SelectedReader<'a> {
-    pub(super) service: &'a Service,
-    pub(super) cx: &'a Context,
-    pub(super) who: &'a Identity,
+    pub(super) session: ReaderSession<'a>,
     pub(super) selector: &'a Selector,
     pub(super) from: Start,
     /// Until when to wait for an unavailable coordinator.
@@ -108,7 +95,7 @@ impl SelectedReader<'_> {
                     let from = offset.unwrap_or(0).max(behind(committed));
                     assignment
                         .cursors
-                        .push(cursor(topic, partition, from, committed));
+                        .push(Cursor::of_reader(topic.id, partition, from, committed));
                 } else {
                     unstarted.push(Unstarted {
                         topic,
@@ -126,7 +113,7 @@ impl SelectedReader<'_> {
     /// Returns whether start offsets are committed. They must be if a restart would determine
     /// later ones, and skip the records in between.
     fn commits_starts(&self) -> bool {
-        self.who.reader != Reader::Anonymous && self.from != Start::Earliest
+        self.session.who.reader != Reader::Anonymous && self.from != Start::Earliest
     }
 
     /// Returns the partitions to which `from` applies if they have no start offset yet.
@@ -135,9 +122,10 @@ impl SelectedReader<'_> {
             return Ok(Matches::new());
         }
 
-        let reader = &self.who.reader;
-        self.service
-            .first_matches(self.cx, reader, self.selector, topics)
+        let reader = &self.session.who.reader;
+        self.session
+            .service
+            .first_matches(self.session.cx, reader, self.selector, topics)
             .await
     }
 
@@ -148,33 +136,17 @@ impl SelectedReader<'_> {
         topics: &'t [Topic],
         position: &Position,
     ) -> ServiceResult<Vec<(&'t Topic, ServiceResult<Joined>)>> {
-        let who = self.who;
-        let mut replies = Vec::new();
-        if who.reader == Reader::Anonymous {
-            for topic in topics {
-                replies.push((topic, Ok(without_offsets(topic))));
-            }
-            return Ok(replies);
+        if self.session.who.reader == Reader::Anonymous {
+            let whole = |topic| (topic, Ok(without_offsets(topic)));
+            return Ok(topics.iter().map(whole).collect());
         }
 
         let (new, known): (Vec<&Topic>, Vec<&Topic>) = topics
             .iter()
             .partition(|topic| matches!(position.start(topic.id, 0), Resume::New));
         let until = self.deadline.max(Instant::now() + STEP_TIME_MAX);
-        for topics in [known, new] {
-            let mut joins = Vec::new();
-            for &topic in &topics {
-                joins.push(join(self.service, self.cx, who, topic, false, until));
-            }
-            let joined = concurrently(IN_FLIGHT_MAX, joins).await;
-
-            for (topic, reply) in topics.into_iter().zip(joined) {
-                match reply {
-                    Err(error) if concerns_all_topics(&error) => return Err(error),
-                    reply => replies.push((topic, reply)),
-                }
-            }
-        }
+        let mut replies = join_each(self.session, known, false, until).await?;
+        replies.extend(join_each(self.session, new, false, until).await?);
         Ok(replies)
     }
 
@@ -223,6 +195,7 @@ impl SelectedReader<'_> {
         }
 
         let lookup = self
+            .session
             .service
             .find_offset(one.topic, one.partition, self.from);
         let found = timeout_at(until, lookup).await;
@@ -235,9 +208,9 @@ impl SelectedReader<'_> {
             topic: one.topic.id,
             partition: one.partition,
         };
-        self.service.broker.image().is_some_and(|image| {
+        self.session.service.broker.image().is_some_and(|image| {
             image.partition(at).is_some_and(|entry| {
-                candidates(&image, entry, self.service.id, entry.leader, 0).is_empty()
+                candidates(&image, entry, self.session.service.id, entry.leader, 0).is_empty()
             })
         })
     }
@@ -250,57 +223,24 @@ impl SelectedReader<'_> {
         until: Instant,
     ) -> ServiceResult<Cursor> {
         let start = start?;
+        let at = one.topic.partition(one.partition)?;
         if !self.commits_starts() {
-            return Ok(cursor(one.topic, one.partition, start, -1));
+            return Ok(Cursor::new(at, start));
         }
 
-        let who = self.who;
-        let commit = CommitOffset {
-            reader: who.reader.clone(),
-            consumer: who.consumer.clone(),
-            topic: one.topic.id,
-            partition: one.partition,
-            offset: i64::try_from(start).unwrap_or(i64::MAX) - 1,
-            member_epoch: member_epoch.filter(|_| who.reader.group().is_some()),
-            // A start must never undo a commit that has arrived since the join.
-            again: true,
-            instance: who.instance.clone(),
-            annotation: None,
-            transaction: None,
-        };
-        if let Ok(last) = u64::try_from(commit.offset)
+        let session = self.session;
+        let offset = i64::try_from(start).unwrap_or(i64::MAX) - 1;
+        if let Ok(last) = u64::try_from(offset)
             && one.offset.is_some()
         {
             // The offset comes from the client's position, so check it like any other commit.
-            let at = cursor(one.topic, one.partition, start, -1).at;
-            check_end(self.service, one.topic, at, last).await?;
+            check_end(session.service, one.topic, at, last).await?;
         }
 
-        let request = self.cx.own_commit(commit)?;
-        let committed = self.service.group(request, until).await?;
-        Ok(cursor(one.topic, one.partition, start, committed))
-    }
-}
-
-fn cursor(topic: &Topic, partition: u32, from: Offset, committed: i64) -> Cursor {
-    let at = TopicPartition {
-        topic: topic.id,
-        partition,
-    };
-    Cursor {
-        committed,
-        ..Cursor::new(at, from)
-    }
-}
-
-/// Returns the assignment of a reader that has no stored offsets: every partition.
-fn without_offsets(topic: &Topic) -> Joined {
-    Joined {
-        member_epoch: 0,
-        partitions: (0..topic.partitions()).map(|no| (no, -1)).collect(),
-        by_others: Vec::new(),
-        positioned: Vec::new(),
-        session_timeout_ms: 0,
-        is_waiting: false,
+        let member_epoch = member_epoch.filter(|_| session.who.reader.group().is_some());
+        let committed = session
+            .commit(at, offset, member_epoch, Rewind::Never, until)
+            .await?;
+        Ok(Cursor::of_reader(at.topic, at.partition, start, committed))
     }
 }

@@ -4,11 +4,12 @@ use super::lanes::Lane;
 use super::{Event, Follower};
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::fetch::rotation::Filled;
-use crate::service::fetch::{Cursor, Reading, beyond, is_beyond, sticky};
+use crate::service::fetch::{Cursor, beyond, is_beyond};
+use crate::service::reader::is_gone;
 use crate::service::topics::Topic;
 use futures::future::join_all;
 use pubsub_core::group::stream::Commits;
-use pubsub_core::ids::{Offset, TopicPartition};
+use pubsub_core::ids::Offset;
 use pubsub_core::peer::Start;
 use pubsub_core::wire::error::ProblemCode;
 use std::time::Duration;
@@ -117,9 +118,8 @@ impl Follower {
         let of_lane = |lane: &Lane| {
             let topic = lane.topic.id;
             let cursors = lane.stream.cursors().into_iter();
-            cursors.map(move |(partition, from, committed)| Cursor {
-                committed,
-                ..Cursor::new(TopicPartition { topic, partition }, from)
+            cursors.map(move |(partition, from, committed)| {
+                Cursor::of_reader(topic, partition, from, committed)
             })
         };
         self.lanes.iter().flat_map(of_lane).collect()
@@ -137,24 +137,17 @@ impl Follower {
 
         let cursors = self.cursors();
         if cursors.is_empty() {
-            self.pause(until).await;
+            self.session().pause(until).await;
             return Ok(Filled::default());
         }
 
         let topics: Vec<Topic> = self.lanes.iter().map(|lane| lane.topic.clone()).collect();
-        let (records_max, bytes_max) = if self.wanted.filter.is_empty() {
+        let limits = if self.wanted.filter.is_empty() {
             self.wanted.limits
         } else {
             SCAN_LIMITS
         };
-        let reading = Reading {
-            topics: &topics,
-            group: self.wanted.who.reader.group(),
-            sticky: sticky(&self.wanted.who.reader, self.wanted.who.consumer.as_ref()),
-            records_max,
-            bytes_max,
-            ..Reading::of(&self.service, &topics[0], &self.cx)
-        };
+        let reading = self.session().reading(&topics, limits);
 
         let retry_at = match reading.pages(cursors, until).await {
             Err(error) if error.code() == ProblemCode::RateLimited => until,
@@ -163,15 +156,13 @@ impl Follower {
             }
             read => return read,
         };
-        self.pause(retry_at).await;
+        self.session().pause(retry_at).await;
         Ok(Filled::default())
     }
 
     /// Returns whether an error only means that a topic may no longer match the stream's selector.
-    /// If it concerns the whole stream, the next selection fails too.
     pub(super) fn has_lost_topic(&self, error: &ServiceError) -> bool {
-        let codes = [ProblemCode::TopicNotFound, ProblemCode::Forbidden];
-        self.lanes.has_selector() && codes.contains(&error.code())
+        self.lanes.has_selector() && is_gone(error)
     }
 
     /// Notes the watermarks of a read.
@@ -206,12 +197,5 @@ impl Follower {
                 .insert(page.partition, page.readable_end);
         }
         Ok(())
-    }
-
-    async fn pause(&self, until: Instant) {
-        tokio::select! {
-            () = tokio::time::sleep_until(until) => {}
-            () = self.service.stopping() => {}
-        }
     }
 }

@@ -5,23 +5,21 @@ use super::Follower;
 use super::lanes::Lane;
 use crate::service::concurrency::concurrently;
 use crate::service::error::{ServiceError, ServiceResult, topic_not_found};
-use crate::service::poll::{COORDINATOR_WAIT, STANDBY_PAUSE};
+use crate::service::reader::{
+    COORDINATOR_WAIT, IN_FLIGHT_MAX, Joining, RENEW_EVERY, Rewind, STANDBY_PAUSE, without_offsets,
+};
 use crate::service::router::attempts::Destination;
 use crate::service::topics::Topic;
 use futures::future::join_all;
-use pubsub_core::feature::Feature;
 use pubsub_core::group::stream::{Commits, Readable, Rebalanced};
-use pubsub_core::group::{CommitOffset, Held, JoinTopic, Reader};
+use pubsub_core::group::{Held, Reader};
+use pubsub_core::ids::TopicPartition;
 use pubsub_core::limits::GROUP_SESSION_MS;
 use pubsub_core::wire::error::ProblemCode;
 use std::time::Duration;
 use tokio::time::Instant;
 
 const SESSION: Duration = Duration::from_millis(GROUP_SESSION_MS);
-/// Interval at which the membership is renewed and new partitions are detected.
-const RENEW_EVERY: Duration = Duration::from_millis(GROUP_SESSION_MS / 3);
-/// The maximum number of joins that one stream sends at once.
-const JOINS_AT_ONCE: usize = 64;
 
 /// An offset to commit: its lane, its partition and the offset.
 type Commit = (usize, u32, i64);
@@ -40,7 +38,7 @@ impl Follower {
         for (lane, held) in &requests {
             joins.push(self.ask(*lane, held.clone(), until));
         }
-        let responses = concurrently(JOINS_AT_ONCE, joins).await;
+        let responses = concurrently(IN_FLIGHT_MAX, joins).await;
 
         let mut changes = Vec::new();
         let mut is_standby = self.lanes.len() == 1;
@@ -101,28 +99,23 @@ impl Follower {
         until: Instant,
     ) -> ServiceResult<(u64, Vec<Readable>)> {
         let topic = &self.lanes[lane].topic;
-        if self.wanted.who.reader == Reader::Anonymous {
-            let nothing = |partition| Readable {
-                partition,
-                committed: -1,
-                by_other: false,
-                is_set: false,
-            };
-            return Ok((0, (0..topic.partitions()).map(nothing).collect()));
-        }
-
-        let join = JoinTopic {
-            spread: self.lanes.has_selector() && self.service.reaches(Feature::Selectors),
-            ..self.wanted.who.join(topic, true, held.is_none(), held)
+        let how = Joining {
+            is_selected: self.lanes.has_selector(),
+            standby: true,
+            anew: held.is_none(),
+            held,
+            is_optional: false,
         };
-        // Joining is idempotent, so it is safe to retry.
-        let is_unknown = |error: &ServiceError| error.code() == ProblemCode::OutcomeUnknown;
-        let send = |join| self.service.group(join, until);
-        let attempt = || self.cx.join_with_own_offsets(join.clone(), send);
-        let joined = self
-            .service
-            .retry(Destination::Coordinator, until, is_unknown, attempt)
-            .await?;
+        let joined = if self.wanted.who.reader == Reader::Anonymous {
+            without_offsets(topic)
+        } else {
+            // Joining is idempotent, so it is safe to retry.
+            let is_unknown = |error: &ServiceError| error.code() == ProblemCode::OutcomeUnknown;
+            let attempt = || self.session().join(topic, how.clone(), until);
+            self.service
+                .retry(Destination::Coordinator, until, is_unknown, attempt)
+                .await?
+        };
 
         let readable = |&(partition, committed): &(u32, i64)| Readable {
             partition,
@@ -167,24 +160,18 @@ impl Follower {
         let (lane, partition, offset) = commit;
         let Lane { topic, stream, .. } = &self.lanes[lane];
 
-        let request = CommitOffset {
-            reader: self.wanted.who.reader.clone(),
-            consumer: self.wanted.who.consumer.clone(),
+        let at = TopicPartition {
             topic: topic.id,
             partition,
-            offset,
-            member_epoch: stream.member_epoch().filter(|_| self.is_member()),
-            // With manual commits, the stream itself commits only the start offset. That commit
-            // must not overwrite a later offset that the client has committed. Marking it as a
-            // retry (`again`) makes the coordinator keep the later offset.
-            again: self.wanted.commits == Commits::Manual,
-            instance: self.wanted.who.instance.clone(),
-            annotation: None,
-            transaction: None,
         };
-        let request = self.cx.own_commit(request)?;
-        self.service.group(request, until).await?;
-        Ok(())
+        let epoch = stream.member_epoch().filter(|_| self.is_member());
+        // With manual commits, the stream itself commits only the start offset.
+        let rewind = match self.wanted.commits {
+            Commits::Manual => Rewind::Never,
+            Commits::Auto | Commits::Never => Rewind::Allowed,
+        };
+        let commit = self.session().commit(at, offset, epoch, rewind, until);
+        commit.await.map(drop)
     }
 
     pub(super) fn note_commits(&mut self, stored: Vec<Commit>) {
