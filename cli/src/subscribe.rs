@@ -1,21 +1,20 @@
 //! `pubsub subscribe`: prints records as they arrive, and commits their offsets.
 
+mod delivery;
 pub(crate) mod format;
 mod forms;
 mod newest;
-mod session;
 mod sink;
 pub(crate) mod start;
+mod topic;
 mod topics;
 
 use crate::connection::Connection;
 use crate::exit::Failure;
-use crate::signals::{say, stop_signal};
+use crate::signals::say;
 use clap::Args;
 use format::Format;
-use forms::Forms;
-use pubsub_client::Client;
-use pubsub_client::consumer::{ConsumeError, Consumer, ConsumerConfig, Start};
+use pubsub_client::consumer::{ConsumeError, ConsumerConfig, Start};
 use pubsub_client::transport::CallError;
 use pubsub_core::amount;
 use pubsub_core::filter::{Filter, parse_condition};
@@ -23,7 +22,6 @@ use pubsub_core::group::work::Condition;
 use pubsub_core::limits::{POLL_RECORDS_MAX, POLL_TIMEOUT_MS_MAX};
 use pubsub_core::selector::Selector;
 use pubsub_core::wire::error::ProblemCode;
-use session::Session;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -149,6 +147,18 @@ impl SubscribeArgs {
         !self.no_commit && (self.group_id.is_some() || self.consumer_id.is_some())
     }
 
+    fn info(&self, text: &str) {
+        if !self.quiet {
+            say(&format!("[info] {text}"));
+        }
+    }
+
+    fn warn(&self, text: &str) {
+        if !self.quiet {
+            say(&format!("[WARN] {text}"));
+        }
+    }
+
     fn record_filter(&self) -> Filter {
         let mut filter = Filter::default();
         filter.keys.extend(self.key.iter().cloned());
@@ -159,7 +169,7 @@ impl SubscribeArgs {
 
     /// Returns the command's result after the user has interrupted it with `missing` records left
     /// to print. The interruption is a failure only if `--max` or `--until-end` was given.
-    fn interrupted(&self, missing: u64) -> Result<(), Failure> {
+    fn interrupted(&self, missing: usize) -> Result<(), Failure> {
         match self.max {
             Some(max) => Err(Failure::interrupted(format!(
                 "interrupted; {missing} of {max} records were not printed"
@@ -168,9 +178,7 @@ impl SubscribeArgs {
                 "interrupted before the end of the topic",
             )),
             None => {
-                if !self.quiet {
-                    say("[info] stopping consumer");
-                }
+                self.info("stopping consumer");
                 Ok(())
             }
         }
@@ -195,34 +203,9 @@ pub(crate) async fn run(args: SubscribeArgs) -> Result<(), Failure> {
     }
     let client = args.connection.lasting_client(RETRY_DEADLINE).await?;
     if is_selector {
-        return topics::run(&client, &args).await;
-    }
-
-    // Install signal handlers. Without them, a signal would terminate the process before the
-    // offsets of the last printed records are committed.
-    let stopped = stop_signal();
-    tokio::pin!(stopped);
-    let consumer = tokio::select! {
-        // Poll `stopped` first, because its first poll installs the signal handlers. If `join` were
-        // polled first and completed immediately, the handlers would not be installed yet.
-        biased;
-        _ = &mut stopped => return Err(Failure::interrupted("interrupted before anything could be read")),
-        consumer = join(&client, config_of(&args), args.record_filter()) => consumer?,
-    };
-    let forms = (args.format == Some(Format::Json)).then(|| Forms::new(&client, &args.topic));
-    let mut session = Session::new(consumer, forms, &args);
-    let outcome = tokio::select! {
-        outcome = session.run() => outcome,
-        _ = &mut stopped => session.interrupted(),
-    };
-    tokio::select! {
-        // Poll `stop_signal` first, so that it is already listening for signals when
-        // `session.end()` sends its first request.
-        biased;
-        _ = stop_signal() => {
-            Err(Failure::interrupted("interrupted; the last records may not have been committed"))
-        }
-        ended = session.end() => outcome.and(ended),
+        topics::run(&client, &args).await
+    } else {
+        topic::run(&client, &args).await
     }
 }
 
@@ -257,14 +240,6 @@ fn config_of(args: &SubscribeArgs) -> ConsumerConfig {
     }
 }
 
-async fn join(
-    client: &Client,
-    config: ConsumerConfig,
-    filter: Filter,
-) -> Result<Consumer, Failure> {
-    retry_at_start(|| client.filtered_consumer(config.clone(), filter.clone())).await
-}
-
 /// Subscribes. Waits only a limited time for a broker to respond, because the address may be wrong.
 async fn retry_at_start<T, F>(subscribe: impl Fn() -> F) -> Result<T, Failure>
 where
@@ -286,6 +261,16 @@ where
     }
 }
 
+/// Returns whether a poll that failed with this error should be retried. A poll with an unknown
+/// outcome is retried too. It may have joined the group, but joining is idempotent.
+fn passes(error: &ConsumeError) -> bool {
+    matches!(
+        error,
+        ConsumeError::Busy
+            | ConsumeError::Call(CallError::Unavailable { .. } | CallError::Unknown { .. })
+    )
+}
+
 fn failure_of(error: ConsumeError) -> Failure {
     match error {
         ConsumeError::Name(error) => Failure::usage(error.to_string()),
@@ -303,7 +288,21 @@ fn failure_of(error: ConsumeError) -> Failure {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use pubsub_client::Client;
     use std::process::ExitCode;
+
+    #[test]
+    fn an_answer_that_was_lost_does_not_end_reading() {
+        let lost = CallError::Unknown {
+            last: "no answer in time".to_owned(),
+            request_id: "r-1".to_owned(),
+        };
+        assert!(passes(&ConsumeError::Call(lost)));
+        assert!(passes(&ConsumeError::Busy));
+        assert!(
+            !passes(&ConsumeError::Fenced { partition: 0 }) && !passes(&ConsumeError::TakenOver)
+        );
+    }
 
     #[tokio::test(start_paused = true)]
     async fn an_address_without_a_broker_is_given_up() {
@@ -311,7 +310,7 @@ mod tests {
         let address = holder.local_addr().unwrap().to_string();
         drop(holder);
         let client = Client::new(&[address]).unwrap();
-        let failure = join(&client, ConsumerConfig::anonymous("t"), Filter::default())
+        let failure = retry_at_start(|| client.consumer(ConsumerConfig::anonymous("t")))
             .await
             .unwrap_err();
         assert_eq!(failure.report(), ExitCode::from(3));

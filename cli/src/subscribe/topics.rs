@@ -1,24 +1,20 @@
 //! `pubsub subscribe` with a selector: prints the records of every topic that matches.
 
+use super::delivery::{self, Delivery, READER_TIMEOUT, Source};
 use super::format::Printer;
-use super::session::{
-    COMMIT_EVERY, PIPE_CHECK_MAX, READER_BRIEF_TIMEOUT, READER_TIMEOUT, passes, undelivered,
-};
 use super::sink::Sink;
-use super::{PAUSE, SubscribeArgs, config_of, failure_of, retry_at_start};
+use super::{PAUSE, SubscribeArgs, config_of, failure_of, passes};
 use crate::exit::Failure;
-use crate::output::{escaped, is_closed, unread};
-use crate::signals::{say, stop_signal};
+use crate::output::{escaped, unread};
+use crate::signals::say;
 use pubsub_client::Client;
 use pubsub_client::consumer::{ConsumeError, Start, TopicsConsumer};
 use pubsub_core::ids::{Offset, TopicId};
 use pubsub_core::selector::Selector;
 use pubsub_core::wire::selected::{SelectedRecord, SelectedTopic};
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::pin::pin;
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// Rejects an invalid selector, and the options that need a single topic.
 pub(super) fn check(args: &SubscribeArgs) -> Result<(), Failure> {
@@ -51,61 +47,63 @@ pub(super) fn check(args: &SubscribeArgs) -> Result<(), Failure> {
 
 /// Prints records until the requested count or end is reached, or until Ctrl-C.
 pub(super) async fn run(client: &Client, args: &SubscribeArgs) -> Result<(), Failure> {
-    let mut stopped = pin!(stop_signal());
-    let subscribe = || client.topics_consumer(config_of(args), args.record_filter());
-    let consumer = tokio::select! {
-        // The first poll of `stopped` installs the signal handlers.
-        biased;
-        _ = &mut stopped => return Err(Failure::interrupted("interrupted before anything could be read")),
-        consumer = retry_at_start(subscribe) => consumer?,
+    let subscribe = || async {
+        let consumer = client.topics_consumer(config_of(args), args.record_filter());
+        Ok(Selected {
+            consumer: consumer.await?,
+            delivered: 0,
+        })
     };
-
-    let mut session = Session {
+    let mut run = Run {
         args,
-        consumer,
-        printer: Printer::new(args.format),
-        sink: Sink::new(args.commits()),
-        delivered: 0,
-        reader_is_gone: false,
         reported: None,
         ends: BTreeMap::new(),
-        left: args.max.unwrap_or(u64::MAX),
     };
-    let outcome = tokio::select! {
-        outcome = session.run() => outcome,
-        _ = &mut stopped => args.interrupted(session.left),
-    };
-    tokio::select! {
-        biased;
-        _ = stop_signal() => {
-            Err(Failure::interrupted("interrupted; the last records may not have been committed"))
+    delivery::run(args, subscribe, async |out| run.run(out).await).await
+}
+
+struct Selected {
+    consumer: TopicsConsumer,
+    /// How many records of the last poll the program that reads the output has received.
+    delivered: usize,
+}
+
+impl Source for Selected {
+    fn delivered(&mut self, records: Vec<(u32, Offset)>) {
+        self.consumer.keep_alive();
+        self.delivered += records.len();
+    }
+
+    async fn commit(&mut self, _: &mut Sink, args: &SubscribeArgs) -> Result<(), ConsumeError> {
+        let committed = self.consumer.commit_first(self.delivered).await;
+        match &committed {
+            Ok(()) | Err(ConsumeError::TakenOver) => {}
+            Err(error) => args.warn(&format!("commit failed: {error}")),
         }
-        ended = session.end() => outcome.and(ended),
+        committed
+    }
+
+    async fn leave(self) -> Result<(), ConsumeError> {
+        self.consumer.leave().await
     }
 }
 
 /// The state of one run.
-struct Session<'a> {
+struct Run<'a> {
     args: &'a SubscribeArgs,
-    consumer: TopicsConsumer,
-    printer: Printer,
-    sink: Sink,
-    /// How many records of the last poll the program that reads the output has received.
-    delivered: usize,
-    reader_is_gone: bool,
     /// The status of each topic as last reported to the user.
     reported: Option<BTreeMap<TopicId, String>>,
     /// The end offset that each partition had when it was first read.
     ends: BTreeMap<(TopicId, u32), Offset>,
-    left: u64,
 }
 
-impl Session<'_> {
-    async fn run(&mut self) -> Result<(), Failure> {
+impl Run<'_> {
+    async fn run(&mut self, out: &mut Delivery<'_, Selected>) -> Result<(), Failure> {
+        let mut printer = Printer::new(self.args.format);
         let mut unread = pin!(unread());
         loop {
             let polled = tokio::select! {
-                polled = self.consumer.poll() => polled,
+                polled = out.source.consumer.poll() => polled,
                 () = &mut unread => return Ok(()),
             };
             let mut polled = match polled {
@@ -116,27 +114,34 @@ impl Session<'_> {
                 }
                 Err(error) => return Err(failure_of(error)),
             };
-            self.delivered = 0;
+            out.source.delivered = 0;
             self.report(&polled.topics);
             if polled.records.is_empty() && self.args.show_idle {
                 say("[idle] no records");
             }
 
-            let left = usize::try_from(self.left).unwrap_or(usize::MAX);
-            polled.records.truncate(left);
-            self.print(&polled.records).await?;
-            let is_last = self.left == 0 || (self.args.until_end && self.is_at_end(&polled.topics));
+            polled.records.truncate(out.left);
+            for SelectedRecord { topic, record, .. } in &polled.records {
+                let print = |text: &mut Vec<u8>| printer.print_with_topic(text, topic, record);
+                out.add(record.partition, record.offset, print)?;
+            }
+            out.flush(polled.records.len()).await?;
 
-            // The next poll may release partitions, so the records must be committed before it.
-            self.await_reader(is_last.then_some(READER_TIMEOUT)).await;
-            if self.is_unread() {
+            // The next poll counts all of these records as processed, so it must wait for them.
+            let is_last = out.left == 0 || (self.args.until_end && self.is_at_end(&polled.topics));
+            let stall_max = if is_last {
+                READER_TIMEOUT
+            } else {
+                Duration::MAX
+            };
+            out.await_reader(is_last, stall_max).await;
+            if out.is_unread() {
                 return Ok(());
             }
             if is_last {
-                return undelivered(self.sink.pending());
+                return out.require_delivered();
             }
-            // `commit` has reported any failure, and the next commit covers these offsets.
-            let _ = self.commit().await;
+            out.commit().await;
         }
     }
 
@@ -165,76 +170,6 @@ impl Session<'_> {
         self.reported = Some(lines);
     }
 
-    async fn print(&mut self, records: &[SelectedRecord]) -> Result<(), Failure> {
-        if records.is_empty() {
-            return Ok(());
-        }
-
-        let unprinted = |error: std::io::Error| Failure::local(format!("can't print: {error}"));
-        for SelectedRecord { topic, record, .. } in records {
-            let print = |out: &mut Vec<u8>| self.printer.print_with_topic(out, topic, record);
-            self.sink
-                .add(record.partition, record.offset, print)
-                .map_err(unprinted)?;
-        }
-
-        let mut writing = self.sink.flush();
-        let written = loop {
-            if let Ok(written) = tokio::time::timeout(COMMIT_EVERY, &mut writing).await {
-                break written.expect("writing does not panic");
-            }
-            // `commit` has reported any failure, and the next commit covers these offsets.
-            let _ = self.commit().await;
-        };
-        self.left -= u64::try_from(records.len()).expect("a count fits 64 bits");
-
-        match written {
-            Err(error) if error.kind() == ErrorKind::BrokenPipe => {
-                self.reader_is_gone = true;
-                Ok(())
-            }
-            written => written.map_err(unprinted),
-        }
-    }
-
-    /// Waits until the pipe is empty, its reader is gone, or that has read nothing for `stall_max`.
-    async fn await_reader(&mut self, stall_max: Option<Duration>) {
-        let mut pause = Duration::from_millis(1);
-        let mut progress_at = Instant::now();
-        let mut committed_at = Instant::now();
-        loop {
-            if self.collect() {
-                progress_at = Instant::now();
-            }
-            let has_stalled = stall_max.is_some_and(|max| progress_at.elapsed() >= max);
-            if self.sink.pending() == 0 || self.is_unread() || has_stalled {
-                return;
-            }
-
-            if committed_at.elapsed() >= COMMIT_EVERY {
-                // `commit` has reported any failure, and the next commit covers these offsets.
-                let _ = self.commit().await;
-                committed_at = Instant::now();
-            }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PIPE_CHECK_MAX);
-        }
-    }
-
-    /// Counts the records that were read from the output, and returns whether there were any.
-    fn collect(&mut self) -> bool {
-        let count = self.sink.take_delivered().len();
-        if count > 0 {
-            self.delivered += count;
-            self.consumer.keep_alive();
-        }
-        count > 0
-    }
-
-    fn is_unread(&self) -> bool {
-        self.reader_is_gone || is_closed()
-    }
-
     /// Returns whether every assigned partition has been read to the end that it first had. A
     /// standby has not reached an end, but a selector that matches nothing has.
     fn is_at_end(&mut self, topics: &[SelectedTopic]) -> bool {
@@ -247,39 +182,6 @@ impl Session<'_> {
             }
         }
         is_at_end
-    }
-
-    /// Commits the delivered records, and reports a failure.
-    async fn commit(&mut self) -> Result<(), ConsumeError> {
-        self.collect();
-        if !self.args.commits() {
-            return Ok(());
-        }
-
-        let committed = self.consumer.commit_first(self.delivered).await;
-        match &committed {
-            // A takeover is reported when the command exits.
-            Ok(()) | Err(ConsumeError::TakenOver) => {}
-            Err(_) if self.args.quiet => {}
-            Err(error) => say(&format!("[WARN] commit failed: {error}")),
-        }
-        committed
-    }
-
-    /// Commits the printed records and leaves the group.
-    async fn end(mut self) -> Result<(), Failure> {
-        // After a signal, records may still be in the pipe. Those that stay there are not committed.
-        let _ = tokio::time::timeout(READER_BRIEF_TIMEOUT, self.await_reader(None)).await;
-        let committed = self.commit().await;
-
-        if let Err(error) = self.consumer.leave().await
-            && !self.args.quiet
-        {
-            say(&format!(
-                "[WARN] could not leave the group, so the group rebalances only after the session timeout: {error}"
-            ));
-        }
-        committed.map_err(failure_of)
     }
 }
 
