@@ -11,7 +11,6 @@ use crate::wire::transactions::{
 };
 use crate::wire::work::{BeginAt, WorkStatus};
 use std::cmp::Reverse;
-use std::num::NonZeroU32;
 
 /// Describes a group's queue in one topic, with the counts of all partitions added up.
 pub fn work_status(topic: String, working_on: &WorkingOn) -> WorkStatus {
@@ -24,19 +23,8 @@ pub fn work_status(topic: String, working_on: &WorkingOn) -> WorkStatus {
     if settings.from_end {
         status.from = BeginAt::Latest;
     }
-    status.max_attempts = settings.max_attempts;
-    status.ack_wait_ms = settings.ack_wait_ms;
-    status.ordered = settings.ordered;
+    settings.show_plain(&mut status);
     status.filter = settings.filter.clone();
-    status.dead_letters = settings.dead_letters;
-    status.paused = settings.paused;
-    status.max_in_flight = settings.max_in_flight.map_or(0, NonZeroU32::get);
-    status.backoff_initial_ms = settings.backoff.initial_ms;
-    status.backoff_multiplier = settings.backoff.multiplier;
-    status.backoff_max_ms = settings.backoff.max_ms;
-    status.backoff_jitter_percent = settings.jitter_percent.map_or(0, NonZeroU32::get);
-    status.rate_limit = settings.rate.jobs;
-    status.rate_period_ms = settings.rate.period_ms;
     status.warnings = warnings::of_settings(settings);
 
     let counts = working_on.totals();

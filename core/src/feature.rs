@@ -7,6 +7,8 @@
 /// A feature whose requests or data older brokers would reject, misread or drop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
+    /// A queue can have a setting that is declared with this level.
+    QueueSetting(u16),
     /// Logs hold compressed batches.
     CompressedBatches,
     /// A topic has a `compression` setting.
@@ -19,9 +21,6 @@ pub enum Feature {
     Compaction,
     /// Brokers store the state of work queues, and delayed records.
     Queues,
-    /// A work queue can use the setting `dead_letters=all`. When such a queue reads a dead-letter
-    /// topic, it receives the dead letters of all groups, not only those of its own group.
-    AllDeadLetters,
     /// Batches and the progress of consumers can be imported from a backup.
     Backups,
     /// Delayed records can be cancelled. For that, a broker must write to its log which records it
@@ -118,14 +117,14 @@ impl Feature {
     /// Returns the lowest feature level that includes this feature.
     pub const fn level(self) -> u16 {
         match self {
+            Self::QueueSetting(level) => level,
             Self::CompressedBatches => 2,
             Self::TopicCompression => 3,
             Self::Grants => 4,
             Self::KafkaBatches => 5,
             Self::Compaction => 6,
             Self::Queues => 7,
-            Self::AllDeadLetters
-            | Self::Backups
+            Self::Backups
             | Self::DelayCancellation
             | Self::Deduplication
             | Self::ExtendedGrants

@@ -141,6 +141,11 @@ mod tests {
     }
 
     #[test]
+    fn the_newest_format_covers_the_level_of_every_queue_setting() {
+        assert!(WorkSettings::newest_level() <= EXTENDED_FEATURE_LEVEL);
+    }
+
+    #[test]
     fn each_new_queue_setting_needs_an_extended_format() {
         for settings in [
             json!({"topic": "orders", "rate_limit": 5}),

@@ -4,7 +4,9 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::{CustomResource, KubeSchema};
-use pubsub_core::wire::work::BeginAt;
+use pubsub_core::amount;
+use pubsub_core::group::work;
+use pubsub_core::wire::work::{BeginAt, DeadLetterMode, Multiplier, WorkSettings};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
@@ -161,6 +163,52 @@ pub struct SubscriptionSpec {
             .message("use 1ms to 24h")
     )]
     pub rate_period: String,
+}
+
+impl SubscriptionSpec {
+    /// Converts the settings that name no other object, or says which one is invalid.
+    pub(crate) fn settings(&self, topic: String) -> Result<WorkSettings, String> {
+        let multiplier = Multiplier::try_from(self.backoff_multiplier)
+            .map_err(|error| format!("backoffMultiplier: {error}"))?;
+        let condition = |it: FilterCondition| work::Condition {
+            header: it.header,
+            equals: it.equals,
+            prefix: it.prefix,
+        };
+
+        let mut settings = WorkSettings::new(topic);
+        settings.max_attempts = Some(self.max_attempts);
+        settings.ack_wait_ms = Some(duration_ms("ackWait", &self.ack_wait)?);
+        settings.ordered = Some(self.ordered);
+        settings.filter = Some(self.filter.iter().cloned().map(condition).collect());
+        settings.from = Some(self.from.into());
+        settings.dead_letters = Some(match self.dead_letters {
+            DeadLetters::Own => DeadLetterMode::Own,
+            DeadLetters::All => DeadLetterMode::All,
+        });
+        settings.max_in_flight = Some(self.max_in_flight);
+        settings.backoff_initial_ms = Some(delay_ms("backoffInitial", &self.backoff_initial)?);
+        settings.backoff_multiplier = Some(multiplier);
+        settings.backoff_max_ms = Some(delay_ms("backoffMax", &self.backoff_max)?);
+        settings.backoff_jitter_percent = Some(self.backoff_jitter_percent);
+        settings.rate_limit = Some(self.rate_limit);
+        settings.rate_period_ms = Some(delay_ms("ratePeriod", &self.rate_period)?);
+        Ok(settings)
+    }
+}
+
+/// Parses the duration in a field. A few invalid ones, such as `0s1ms`, pass the CRD's schema.
+fn duration_ms(field: &str, text: &str) -> Result<u64, String> {
+    amount::milliseconds(text)
+        .ok_or_else(|| format!("{field} {text:?} is not a valid duration; use a value such as 30s"))
+}
+
+/// Like [`duration_ms`], but accepts zero.
+pub(crate) fn delay_ms(field: &str, text: &str) -> Result<u64, String> {
+    if text.starts_with('0') && text.chars().all(|c| "0hms".contains(c)) {
+        return Ok(0);
+    }
+    duration_ms(field, text)
 }
 
 /// Whose dead letters a group receives.

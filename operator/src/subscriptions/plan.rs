@@ -6,18 +6,14 @@ use super::names::{self, Known};
 use super::selected::{self, Selected};
 use super::status::{Group, Outcome, Progress};
 use crate::controller::objects::Key;
-use crate::crd::subscription::{DeadLetters, FilterCondition, Subscription};
+use crate::crd::subscription::{Subscription, delay_ms};
 use crate::tenancy::Tenancy;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use pubsub_client::transport::CallError;
 use pubsub_core::access::DEAD_LETTERS;
-use pubsub_core::amount;
-use pubsub_core::group::work::Condition;
-use pubsub_core::group::work::backoff::Backoff;
-use pubsub_core::limits::WORK_RATE_PERIOD_MS_DEFAULT;
 use pubsub_core::wire::admin::{GroupStatus, TopicDescription};
 use pubsub_core::wire::error::ProblemCode;
-use pubsub_core::wire::work::{DeadLetterMode, Multiplier, WorkSettings, WorkStatus};
+use pubsub_core::wire::work::{DeadLetterMode, WorkSettings, WorkStatus};
 use std::collections::BTreeMap;
 
 /// The state that a `Subscription` object's spec requests, converted to the names and settings that
@@ -124,51 +120,12 @@ pub(super) fn plan(
         .as_deref()
         .map(|name| known.own_topic(object, name))
         .transpose()?;
-    // The CRD's schema rejects most invalid durations, but a few, such as `0s1ms`, get through and
-    // are refused here.
-    let ack_wait_ms = amount::milliseconds(&spec.ack_wait).ok_or_else(|| {
-        let text = format!(
-            "ackWait {:?} is not a valid duration; use a value such as 30s",
-            spec.ack_wait
-        );
-        Outcome::Refused("RejectedByBroker", text)
-    })?;
-    let condition = |FilterCondition {
-                         header,
-                         equals,
-                         prefix,
-                     }: &FilterCondition| Condition {
-        header: header.clone(),
-        equals: equals.clone(),
-        prefix: prefix.clone(),
-    };
-    let mut settings = WorkSettings::new(topic);
-    settings.max_attempts = Some(spec.max_attempts);
-    settings.ack_wait_ms = Some(ack_wait_ms);
-    settings.dead_letter_topic = Some(
-        dead_letters
-            .map(|topic| topic.name.clone())
-            .unwrap_or_default(),
-    );
+    let mut settings = spec.settings(topic).map_err(rejected)?;
+    let dead_letter_topic = dead_letters.map(|topic| topic.name.clone());
+    settings.dead_letter_topic = Some(dead_letter_topic.unwrap_or_default());
     settings.dead_letter_retention_ms = dead_letter_retention_ms(object)?;
-    settings.ordered = Some(spec.ordered);
-    settings.filter = Some(spec.filter.iter().map(condition).collect());
-    settings.from = Some(spec.from.into());
-    settings.dead_letters = (spec.dead_letters == DeadLetters::All).then_some(DeadLetterMode::All);
-    settings.max_in_flight = Some(spec.max_in_flight);
-    settings.backoff_initial_ms = Some(delay_ms("backoffInitial", &spec.backoff_initial)?);
-    settings.backoff_max_ms = Some(delay_ms("backoffMax", &spec.backoff_max)?);
-    let multiplier = Multiplier::try_from(spec.backoff_multiplier).map_err(|error| {
-        Outcome::Refused("RejectedByBroker", format!("backoffMultiplier: {error}"))
-    })?;
-    settings.backoff_multiplier = Some(multiplier);
-    settings.backoff_jitter_percent = Some(spec.backoff_jitter_percent);
-    settings.rate_limit = Some(spec.rate_limit);
-    settings.rate_period_ms = Some(delay_ms("ratePeriod", &spec.rate_period)?);
-    if selected.is_some() {
-        // Brokers that know selectors know all settings.
-        settings.dead_letters.get_or_insert(DeadLetterMode::Own);
-    } else {
+    // Brokers that know selectors know all settings.
+    if selected.is_none() {
         settings = settings.without_new_defaults();
     }
     settings.paused = spec.paused;
@@ -202,7 +159,7 @@ fn dead_letter_retention_ms(object: &Subscription) -> Result<Option<u64>, Outcom
     if object.spec.dead_letter_topic.is_some() {
         let text = "with deadLetterTopic, set the retention in that Topic instead of \
             deadLetterRetention";
-        return Err(Outcome::Refused("RejectedByBroker", text.to_owned()));
+        return Err(rejected(text.to_owned()));
     }
     // The operator is an administrator, so the brokers would not stop a mere reader.
     if let Some(other) = names::other_namespace(object) {
@@ -212,19 +169,13 @@ fn dead_letter_retention_ms(object: &Subscription) -> Result<Option<u64>, Outcom
         );
         return Err(Outcome::Refused("NotGranted", text));
     }
-    delay_ms("deadLetterRetention", text).map(Some)
+    delay_ms("deadLetterRetention", text)
+        .map(Some)
+        .map_err(rejected)
 }
 
-/// Parses a duration such as `30s` into milliseconds. A zero duration is accepted. `field` is the
-/// name of the spec field, for the error message.
-fn delay_ms(field: &str, text: &str) -> Result<u64, Outcome> {
-    let is_zero = text.starts_with('0') && text.chars().all(|c| "0hms".contains(c));
-    amount::milliseconds(text)
-        .or(is_zero.then_some(0))
-        .ok_or_else(|| {
-            let text = format!("{field} {text:?} is not a valid duration; use a value such as 30s");
-            Outcome::Refused("RejectedByBroker", text)
-        })
+fn rejected(text: String) -> Outcome {
+    Outcome::Refused("RejectedByBroker", text)
 }
 
 impl Wanted {
@@ -259,28 +210,9 @@ impl Wanted {
         let mut request = self.settings.clone();
         let mut work = group.into_iter().flat_map(|group| &group.work);
         if let Some(found) = work.find(|work| work.topic == request.topic) {
-            let found = WorkSettings::from(found.clone());
-            let default = Backoff::default();
-            request.dead_letters = request
-                .dead_letters
-                .or(found.dead_letters.and(Some(DeadLetterMode::Own)));
-            request.max_in_flight = request.max_in_flight.or(found.max_in_flight.and(Some(0)));
-            request.backoff_initial_ms = request
-                .backoff_initial_ms
-                .or(found.backoff_initial_ms.and(Some(default.initial_ms)));
-            request.backoff_multiplier = request
-                .backoff_multiplier
-                .or(found.backoff_multiplier.and(Some(default.multiplier)));
-            request.backoff_max_ms = request
-                .backoff_max_ms
-                .or(found.backoff_max_ms.and(Some(default.max_ms)));
-            request.backoff_jitter_percent = request
-                .backoff_jitter_percent
-                .or(found.backoff_jitter_percent.and(Some(0)));
-            request.rate_limit = request.rate_limit.or(found.rate_limit.and(Some(0)));
-            request.rate_period_ms = request
-                .rate_period_ms
-                .or(found.rate_period_ms.and(Some(WORK_RATE_PERIOD_MS_DEFAULT)));
+            request.reset_omitted(found);
+            // A spec that omits `paused` must not resume the queue.
+            request.paused = self.settings.paused;
         }
         request
     }
@@ -369,7 +301,7 @@ pub(super) fn failed(error: &CallError) -> Outcome {
             let text = "a broker of an older release does not support these settings: upgrade all brokers and wait ten minutes";
             Outcome::Refused("OlderBroker", text.to_owned())
         }
-        _ => Outcome::Refused("RejectedByBroker", error.to_string()),
+        _ => rejected(error.to_string()),
     }
 }
 

@@ -2,15 +2,18 @@
 
 use super::{BeginAt, Blocked, DeadLetterMode};
 use crate::access::{DEAD_LETTERS, Identity};
-use crate::limits::{WORK_ACK_WAIT_MS_DEFAULT, WORK_ATTEMPTS_DEFAULT, WORK_RATE_PERIOD_MS_DEFAULT};
+use crate::limits::{
+    self, WORK_ACK_WAIT_MS_DEFAULT, WORK_ATTEMPTS_DEFAULT, WORK_RATE_PERIOD_MS_DEFAULT,
+};
 use crate::selector::Selector;
 use crate::work::Condition;
 use crate::work::backoff::{Backoff, Multiplier};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use std::ops::RangeInclusive;
 
 /// Body of `PATCH /groups/{group}`: a group's settings for one topic. Omitted settings keep their values.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = GroupSettingsRequest))]
 #[non_exhaustive]
@@ -78,55 +81,83 @@ pub struct WorkSettings {
     pub rate_period_ms: Option<u64>,
 }
 
+/// The feature level of work queues. Every broker that has them knows the settings of this level.
+const FIRST_LEVEL: u16 = 7;
+
+/// Derives what is the same for all plain settings, which have one name and type in [`WorkSettings`]
+/// and [`WorkStatus`]. Their defaults are those of [`WorkStatus::idle`].
+macro_rules! plain_settings {
+    ($($name:ident: level $level:literal $(, $range:expr)?;)*) => {
+        impl WorkSettings {
+            /// The highest feature level that a setting needs.
+            #[doc(hidden)]
+            pub fn newest_level() -> u16 {
+                FIRST_LEVEL $(.max($level))*
+            }
+
+            /// Clears the settings that were added after version 0.2.0, if they have their default
+            /// values. An older broker would reject a setting that it does not know.
+            #[must_use]
+            pub fn without_new_defaults(mut self) -> Self {
+                let default = WorkStatus::idle(String::new());
+                $(self.$name.take_if(|it| $level > FIRST_LEVEL && *it == default.$name);)*
+                self
+            }
+
+            /// Adds the default of each omitted plain setting for which `found` has another value.
+            #[doc(hidden)]
+            pub fn reset_omitted(&mut self, found: &WorkStatus) {
+                let default = WorkStatus::idle(String::new());
+                $(if found.$name != default.$name {
+                    self.$name.get_or_insert(default.$name);
+                })*
+            }
+
+            /// Returns the name and feature level of each plain setting that is not its default.
+            #[doc(hidden)]
+            pub fn levels(&self) -> Vec<(&'static str, u16)> {
+                let default = WorkStatus::idle(String::new());
+                let mut levels = Vec::new();
+                $(if self.$name.is_some_and(|it| it != default.$name) {
+                    levels.push((stringify!($name), $level));
+                })*
+                levels
+            }
+
+            /// Returns the name, value and valid range of each bounded number.
+            #[doc(hidden)]
+            pub fn numbers(&self) -> Vec<(&'static str, Option<u64>, RangeInclusive<u64>)> {
+                vec![$($((stringify!($name), self.$name.map(u64::from), $range),)?)*]
+            }
+
+            fn plain_of(work: &WorkStatus) -> Self {
+                Self { $($name: Some(work.$name),)* ..Self::default() }
+            }
+        }
+    };
+}
+
+plain_settings! {
+    max_attempts: level 7, 1..=limits::WORK_ATTEMPTS_MAX.into();
+    ack_wait_ms: level 7, limits::WORK_ACK_WAIT_MS.0..=limits::WORK_ACK_WAIT_MS.1;
+    ordered: level 7;
+    dead_letters: level 8;
+    paused: level 8;
+    max_in_flight: level 8;
+    backoff_initial_ms: level 8, 0..=limits::WORK_DELAY_MS_MAX;
+    backoff_multiplier: level 8;
+    backoff_max_ms: level 8, 0..=limits::WORK_DELAY_MS_MAX;
+    backoff_jitter_percent: level 9, 0..=100;
+    rate_limit: level 9, 0..=limits::WORK_RATE_LIMIT_MAX.into();
+    rate_period_ms: level 9, 1..=limits::WORK_RATE_PERIOD_MS_MAX;
+}
+
 impl WorkSettings {
     /// Returns a request that changes none of the work queue settings for `topic`.
     pub fn new(topic: impl Into<String>) -> Self {
         Self {
             topic: topic.into(),
-            defaults_only: false,
-            max_attempts: None,
-            ack_wait_ms: None,
-            dead_letter_topic: None,
-            dead_letter_retention_ms: None,
-            dead_letter_principal: None,
-            ordered: None,
-            filter: None,
-            from: None,
-            from_duration: None,
-            dead_letters: None,
-            paused: None,
-            max_in_flight: None,
-            backoff_initial_ms: None,
-            backoff_multiplier: None,
-            backoff_max_ms: None,
-            backoff_jitter_percent: None,
-            rate_limit: None,
-            rate_period_ms: None,
-        }
-    }
-
-    /// Clears the settings that were added after version 0.2.0, if they have their default values.
-    /// An older broker would reject a request that contains a setting that it does not know.
-    #[must_use]
-    pub fn without_new_defaults(self) -> Self {
-        let backoff = Backoff::default();
-        Self {
-            dead_letters: self.dead_letters.filter(|mode| !mode.is_own()),
-            paused: self.paused.filter(|paused| *paused),
-            max_in_flight: self.max_in_flight.filter(|limit| *limit > 0),
-            backoff_initial_ms: self
-                .backoff_initial_ms
-                .filter(|ms| *ms != backoff.initial_ms),
-            backoff_multiplier: self
-                .backoff_multiplier
-                .filter(|factor| *factor != backoff.multiplier),
-            backoff_max_ms: self.backoff_max_ms.filter(|ms| *ms != backoff.max_ms),
-            backoff_jitter_percent: self.backoff_jitter_percent.filter(|percent| *percent > 0),
-            rate_limit: self.rate_limit.filter(|limit| *limit > 0),
-            rate_period_ms: self
-                .rate_period_ms
-                .filter(|ms| *ms != WORK_RATE_PERIOD_MS_DEFAULT),
-            ..self
+            ..Self::default()
         }
     }
 }
@@ -304,27 +335,13 @@ impl From<WorkStatus> for WorkSettings {
     /// too, so the dead letters are written with the grants of whoever sends the request.
     /// So is `dead_letter_retention_ms`, which belongs to the dead-letter topic.
     fn from(work: WorkStatus) -> Self {
+        let plain = Self::plain_of(&work);
         Self {
             topic: work.topic,
-            defaults_only: false,
-            max_attempts: Some(work.max_attempts),
-            ack_wait_ms: Some(work.ack_wait_ms),
             dead_letter_topic: Some(work.dead_letter_topic),
-            dead_letter_retention_ms: None,
-            dead_letter_principal: None,
-            ordered: Some(work.ordered),
             filter: Some(work.filter),
             from: Some(work.from),
-            from_duration: None,
-            dead_letters: Some(work.dead_letters),
-            paused: Some(work.paused),
-            max_in_flight: Some(work.max_in_flight),
-            backoff_initial_ms: Some(work.backoff_initial_ms),
-            backoff_multiplier: Some(work.backoff_multiplier),
-            backoff_max_ms: Some(work.backoff_max_ms),
-            backoff_jitter_percent: Some(work.backoff_jitter_percent),
-            rate_limit: Some(work.rate_limit),
-            rate_period_ms: Some(work.rate_period_ms),
+            ..plain
         }
         .without_new_defaults()
     }

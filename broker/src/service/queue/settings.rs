@@ -16,10 +16,7 @@ use pubsub_core::group::requests;
 use pubsub_core::group::work::warnings::{self, Before};
 use pubsub_core::group::work::{Begin, Condition, DeadLetters, Lookback, SettingsChange};
 use pubsub_core::ids::{GroupId, Offset, TopicName};
-use pubsub_core::limits::{
-    WORK_ACK_WAIT_MS, WORK_ATTEMPTS_MAX, WORK_CONDITION_BYTES_MAX, WORK_CONDITIONS_MAX,
-    WORK_DELAY_MS_MAX, WORK_RATE_LIMIT_MAX, WORK_RATE_PERIOD_MS_MAX,
-};
+use pubsub_core::limits::{WORK_CONDITION_BYTES_MAX, WORK_CONDITIONS_MAX};
 use pubsub_core::peer::Start;
 use pubsub_core::selector::Selector;
 use pubsub_core::wire::error::ProblemCode;
@@ -99,42 +96,15 @@ pub(super) async fn ends_of(service: &Service, topic: &Topic) -> ServiceResult<V
 async fn require_levels(service: &Service, request: &WorkSettings) -> ServiceResult<()> {
     service.allow_queues().await?;
 
-    let new = request.clone().without_new_defaults();
-    let controls_delivery = new.paused.is_some()
-        || new.max_in_flight.is_some()
-        || new.backoff_initial_ms.is_some()
-        || new.backoff_multiplier.is_some()
-        || new.backoff_max_ms.is_some();
-    let paces_delivery = new.backoff_jitter_percent.is_some()
-        || new.rate_limit.is_some()
-        || new.rate_period_ms.is_some();
-    let needs = [
-        (
-            new.dead_letter_principal.is_some(),
-            Feature::Backups,
-            "the setting dead_letter_principal",
-        ),
-        (
-            new.dead_letters.is_some(),
-            Feature::AllDeadLetters,
-            "the setting dead_letters=all",
-        ),
-        (
-            controls_delivery,
-            Feature::JobControl,
-            "the settings paused, max_in_flight and backoff",
-        ),
-        (
-            paces_delivery,
-            Feature::ExtendedJobControl,
-            "rate limits and backoff jitter",
-        ),
-    ];
-
-    for (is_needed, feature, description) in needs {
-        if is_needed {
-            service.require_level(feature, description).await?;
-        }
+    if request.dead_letter_principal.is_some() {
+        service
+            .require_level(Feature::Backups, "the setting dead_letter_principal")
+            .await?;
+    }
+    for (name, level) in request.levels() {
+        service
+            .require_level(Feature::QueueSetting(level), &format!("the setting {name}"))
+            .await?;
     }
     Ok(())
 }
@@ -180,26 +150,9 @@ async fn prepare(
 pub(in crate::service) fn change(request: &WorkSettings) -> ServiceResult<SettingsChange> {
     let fault =
         |name: &str, msg: String| Err(ServiceError::field("value_error", &["body", name], msg));
-    within(
-        "max_attempts",
-        request.max_attempts.map(u64::from),
-        1..=WORK_ATTEMPTS_MAX.into(),
-    )?;
-    within(
-        "ack_wait_ms",
-        request.ack_wait_ms,
-        WORK_ACK_WAIT_MS.0..=WORK_ACK_WAIT_MS.1,
-    )?;
-    within(
-        "backoff_jitter_percent",
-        request.backoff_jitter_percent.map(u64::from),
-        0..=100,
-    )?;
-    within(
-        "rate_limit",
-        request.rate_limit.map(u64::from),
-        0..=WORK_RATE_LIMIT_MAX.into(),
-    )?;
+    for (name, number, allowed) in request.numbers() {
+        within(name, number, allowed)?;
+    }
     if request.dead_letter_topic.as_ref() == Some(&request.topic) {
         return fault(
             "dead_letter_topic",
@@ -253,34 +206,10 @@ pub(in crate::service) fn change(request: &WorkSettings) -> ServiceResult<Settin
         },
     };
     Ok(SettingsChange {
-        max_attempts: request.max_attempts,
-        ack_wait_ms: request.ack_wait_ms,
         dead_letter_topic,
-        ordered: request.ordered,
-        dead_letter_principal: None,
         begin: begin(request)?,
         filter: request.filter.clone(),
-        dead_letters: request.dead_letters,
-        paused: request.paused,
-        max_in_flight: request.max_in_flight,
-        backoff_initial_ms: within(
-            "backoff_initial_ms",
-            request.backoff_initial_ms,
-            0..=WORK_DELAY_MS_MAX,
-        )?,
-        backoff_multiplier: request.backoff_multiplier,
-        backoff_max_ms: within(
-            "backoff_max_ms",
-            request.backoff_max_ms,
-            0..=WORK_DELAY_MS_MAX,
-        )?,
-        backoff_jitter_percent: request.backoff_jitter_percent,
-        rate_limit: request.rate_limit,
-        rate_period_ms: within(
-            "rate_period_ms",
-            request.rate_period_ms,
-            1..=WORK_RATE_PERIOD_MS_MAX,
-        )?,
+        ..SettingsChange::plain_of(request)
     })
 }
 

@@ -6,7 +6,6 @@ use crate::Mono;
 use crate::group::work::{DeadLetter, DeadLetterOutcome, Receipt, Settings};
 use crate::ids::Offset;
 use crate::limits::WORK_DEAD_LETTER_RETRY_MS;
-use std::num::NonZeroU32;
 
 /// A job that must be dead-lettered.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +49,7 @@ fn part_of(whole_ms: u64, seed: u64) -> u64 {
 /// the maximum backoff holds.
 fn backoff_ms(settings: &Settings, open: &Open) -> u64 {
     let delay_ms = settings.backoff.delay_ms(open.attempt);
-    let percent = settings.jitter_percent.map_or(0, NonZeroU32::get).min(100);
+    let percent = settings.jitter_percent.min(100);
     delay_ms - part_of(delay_ms * u64::from(percent) / 100, open.delivery)
 }
 

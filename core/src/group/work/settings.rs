@@ -7,9 +7,8 @@ use super::lookback::Lookback;
 use crate::access::Identity;
 use crate::ids::{Offset, TopicName};
 use crate::limits::{WORK_ACK_WAIT_MS_DEFAULT, WORK_ATTEMPTS_DEFAULT, WORK_RATE_PERIOD_MS_DEFAULT};
-use crate::wire::work::{BeginAt, WorkSettings};
+use crate::wire::work::{BeginAt, WorkSettings, WorkStatus};
 use serde::{Deserialize, Serialize};
-use std::num::NonZeroU32;
 
 /// A group's work queue settings for one topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,22 +42,24 @@ pub struct Settings {
     /// is created with this name, the new topic inherits the settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topic_name: Option<TopicName>,
-    /// Whether the delivery of jobs is paused. `paused`, `max_in_flight` and `backoff` require
-    /// `Feature::JobControl`.
+    /// Whether the delivery of jobs is paused.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
-    /// The maximum number of jobs in flight across all partitions.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub max_in_flight: Option<NonZeroU32>,
+    /// The maximum number of jobs in flight across all partitions. 0 means no limit.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub max_in_flight: u32,
     /// How long a failed job waits before it is retried.
     #[serde(skip_serializing_if = "Backoff::is_default")]
     pub backoff: Backoff,
-    /// The largest part by which a backoff delay is shortened, in percent. This setting and `rate`
-    /// require `Feature::ExtendedJobControl`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub jitter_percent: Option<NonZeroU32>,
+    /// The largest part by which a backoff delay is shortened, in percent.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub jitter_percent: u32,
     #[serde(skip_serializing_if = "RateLimit::is_default")]
     pub rate: RateLimit,
+}
+
+fn is_zero(number: &u32) -> bool {
+    *number == 0
 }
 
 /// How many jobs a queue may deliver per period, across all partitions.
@@ -98,52 +99,90 @@ impl Default for Settings {
             dead_letters: DeadLetterMode::Own,
             topic_name: None,
             paused: false,
-            max_in_flight: None,
+            max_in_flight: 0,
             backoff: Backoff::default(),
-            jitter_percent: None,
+            jitter_percent: 0,
             rate: RateLimit::default(),
         }
     }
 }
 
-/// A change to [`Settings`]. See that type for the meaning of the fields. A field that is `None`
-/// leaves its setting unchanged.
+/// A change to [`Settings`]. A field that is `None` leaves its setting unchanged. The plain settings
+/// mean the same as in [`WorkSettings`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SettingsChange {
     pub max_attempts: Option<u32>,
-    /// The acknowledgement timeout, in milliseconds.
     pub ack_wait_ms: Option<u64>,
     pub dead_letter_topic: Option<DeadLetters>,
-    /// The principal that requested the change of `dead_letter_topic`. Writes to that topic are
-    /// authorized with this principal's grants.
+    /// The principal that requested the change of `dead_letter_topic`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_letter_principal: Option<Identity>,
-    /// Whether records with the same key are processed in order.
     pub ordered: Option<bool>,
     /// Where the group starts if it has no committed offset in the topic.
     pub begin: Option<Begin>,
-    /// The conditions that a record must match to be delivered.
     pub filter: Option<Vec<Condition>>,
-    /// When the topic holds dead letters, whether the group receives only those of its own failed
-    /// jobs, or also those of other groups.
     pub dead_letters: Option<DeadLetterMode>,
-    /// Whether the delivery of jobs is paused.
     pub paused: Option<bool>,
-    /// The maximum number of jobs in flight. 0 removes the limit.
     pub max_in_flight: Option<u32>,
-    /// The delay before a job is retried after its first failure, in milliseconds. See [`Backoff`].
     pub backoff_initial_ms: Option<u64>,
-    /// The factor by which each further failure of a job lengthens the delay before its retry. See
-    /// [`Backoff`].
     pub backoff_multiplier: Option<Multiplier>,
-    /// The maximum delay before a failed job is retried, in milliseconds. See [`Backoff`].
     pub backoff_max_ms: Option<u64>,
-    /// The largest part by which a backoff delay is shortened, in percent. 0 turns jitter off.
     pub backoff_jitter_percent: Option<u32>,
-    /// The number of jobs per period. 0 removes the limit.
     pub rate_limit: Option<u32>,
     pub rate_period_ms: Option<u64>,
+}
+
+/// Copies each plain setting between a request, a change, its field of [`Settings`] and a status.
+macro_rules! plain_settings {
+    ($($name:ident => $($stored:ident).+;)*) => {
+        impl SettingsChange {
+            /// Returns the change of a request's plain settings.
+            pub fn plain_of(request: &WorkSettings) -> Self {
+                // Without `..`, a field that the table lacks does not compile.
+                Self {
+                    dead_letter_topic: None,
+                    dead_letter_principal: None,
+                    begin: None,
+                    filter: None,
+                    $($name: request.$name,)*
+                }
+            }
+
+            fn request_plain(&self, request: &mut WorkSettings) {
+                $(request.$name = self.$name;)*
+            }
+
+            fn inherit_plain(&mut self, earlier: &Self) {
+                $(self.$name = self.$name.or(earlier.$name);)*
+            }
+        }
+
+        impl Settings {
+            fn change_plain(&mut self, change: &SettingsChange) {
+                $(self.$($stored).+ = change.$name.unwrap_or(self.$($stored).+);)*
+            }
+
+            pub(crate) fn show_plain(&self, status: &mut WorkStatus) {
+                $(status.$name = self.$($stored).+;)*
+            }
+        }
+    };
+}
+
+plain_settings! {
+    max_attempts => max_attempts;
+    ack_wait_ms => ack_wait_ms;
+    ordered => ordered;
+    dead_letters => dead_letters;
+    paused => paused;
+    max_in_flight => max_in_flight;
+    backoff_initial_ms => backoff.initial_ms;
+    backoff_multiplier => backoff.multiplier;
+    backoff_max_ms => backoff.max_ms;
+    backoff_jitter_percent => jitter_percent;
+    rate_limit => rate.jobs;
+    rate_period_ms => rate.period_ms;
 }
 
 impl SettingsChange {
@@ -156,33 +195,21 @@ impl SettingsChange {
 
     /// Returns the change that has the effect of this one followed by `later`.
     #[must_use]
-    pub fn then(self, later: Self) -> Self {
-        Self {
-            dead_letter_principal: match later.dead_letter_topic {
-                None => self.dead_letter_principal,
-                Some(_) => later.dead_letter_principal,
-            },
-            max_attempts: later.max_attempts.or(self.max_attempts),
-            ack_wait_ms: later.ack_wait_ms.or(self.ack_wait_ms),
-            dead_letter_topic: later.dead_letter_topic.or(self.dead_letter_topic),
-            ordered: later.ordered.or(self.ordered),
-            begin: later.begin.or(self.begin),
-            filter: later.filter.or(self.filter),
-            dead_letters: later.dead_letters.or(self.dead_letters),
-            paused: later.paused.or(self.paused),
-            max_in_flight: later.max_in_flight.or(self.max_in_flight),
-            backoff_initial_ms: later.backoff_initial_ms.or(self.backoff_initial_ms),
-            backoff_multiplier: later.backoff_multiplier.or(self.backoff_multiplier),
-            backoff_max_ms: later.backoff_max_ms.or(self.backoff_max_ms),
-            backoff_jitter_percent: later.backoff_jitter_percent.or(self.backoff_jitter_percent),
-            rate_limit: later.rate_limit.or(self.rate_limit),
-            rate_period_ms: later.rate_period_ms.or(self.rate_period_ms),
+    pub fn then(self, mut later: Self) -> Self {
+        later.inherit_plain(&self);
+        if later.dead_letter_topic.is_none() {
+            later.dead_letter_topic = self.dead_letter_topic;
+            later.dead_letter_principal = self.dead_letter_principal;
         }
+        later.begin = later.begin.or(self.begin);
+        later.filter = later.filter.or(self.filter);
+        later
     }
 
     /// Returns the request that makes this change for `topic`.
     pub fn into_request(self, topic: String) -> WorkSettings {
         let mut request = WorkSettings::new(topic);
+        self.request_plain(&mut request);
         request.dead_letter_topic = self.dead_letter_topic.map(|to| match to {
             DeadLetters::Usual => String::new(),
             DeadLetters::Named(name) => name.to_string(),
@@ -194,19 +221,7 @@ impl SettingsChange {
             Some(Begin::Lookback(lookback)) => request.from_duration = Some(lookback.text),
         }
         request.dead_letter_principal = self.dead_letter_principal;
-        request.max_attempts = self.max_attempts;
-        request.ack_wait_ms = self.ack_wait_ms;
-        request.ordered = self.ordered;
         request.filter = self.filter;
-        request.dead_letters = self.dead_letters;
-        request.paused = self.paused;
-        request.max_in_flight = self.max_in_flight;
-        request.backoff_initial_ms = self.backoff_initial_ms;
-        request.backoff_multiplier = self.backoff_multiplier;
-        request.backoff_max_ms = self.backoff_max_ms;
-        request.backoff_jitter_percent = self.backoff_jitter_percent;
-        request.rate_limit = self.rate_limit;
-        request.rate_period_ms = self.rate_period_ms;
         request
     }
 }
@@ -236,42 +251,57 @@ pub enum Begin {
 impl Settings {
     /// Returns the settings with `change` applied.
     #[must_use]
-    pub fn changed(self, change: SettingsChange) -> Self {
-        Self {
-            max_attempts: change.max_attempts.unwrap_or(self.max_attempts),
-            ack_wait_ms: change.ack_wait_ms.unwrap_or(self.ack_wait_ms),
-            dead_letter_principal: match change.dead_letter_topic {
-                None => self.dead_letter_principal,
-                Some(_) => change.dead_letter_principal,
-            },
-            dead_letter_topic: match change.dead_letter_topic {
-                None => self.dead_letter_topic,
-                Some(DeadLetters::Usual) => None,
-                Some(DeadLetters::Named(name)) => Some(name),
-            },
-            ordered: change.ordered.unwrap_or(self.ordered),
-            from_end: change
-                .begin
-                .map_or(self.from_end, |begin| begin != Begin::Earliest),
-            filter: change.filter.unwrap_or(self.filter),
-            dead_letters: change.dead_letters.unwrap_or(self.dead_letters),
-            topic_name: self.topic_name,
-            paused: change.paused.unwrap_or(self.paused),
-            max_in_flight: change
-                .max_in_flight
-                .map_or(self.max_in_flight, NonZeroU32::new),
-            backoff: Backoff::new(
-                change.backoff_initial_ms.unwrap_or(self.backoff.initial_ms),
-                change.backoff_multiplier.unwrap_or(self.backoff.multiplier),
-                change.backoff_max_ms.unwrap_or(self.backoff.max_ms),
-            ),
-            jitter_percent: change
-                .backoff_jitter_percent
-                .map_or(self.jitter_percent, NonZeroU32::new),
-            rate: RateLimit {
-                jobs: change.rate_limit.unwrap_or(self.rate.jobs),
-                period_ms: change.rate_period_ms.unwrap_or(self.rate.period_ms),
-            },
+    pub fn changed(mut self, change: SettingsChange) -> Self {
+        self.change_plain(&change);
+        if let Some(to) = change.dead_letter_topic {
+            self.dead_letter_principal = change.dead_letter_principal;
+            self.dead_letter_topic = match to {
+                DeadLetters::Usual => None,
+                DeadLetters::Named(name) => Some(name),
+            };
         }
+        if let Some(begin) = change.begin {
+            self.from_end = begin != Begin::Earliest;
+        }
+        self.filter = change.filter.unwrap_or(self.filter);
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use serde_json::{from_value, json, to_value};
+
+    #[test]
+    fn the_contract_and_the_coordinator_have_the_same_defaults() {
+        let mut shown = WorkStatus::idle(String::new());
+        Settings::default().show_plain(&mut shown);
+        assert_eq!(shown, WorkStatus::idle(String::new()));
+    }
+
+    #[test]
+    fn every_plain_setting_is_stored_in_its_released_field_and_shown_again() {
+        let request = json!({
+            "topic": "t", "dead_letter_topic": "t.dead", "filter": [], "from": "earliest",
+            "max_attempts": 2, "ack_wait_ms": 3000, "ordered": false, "dead_letters": "all",
+            "paused": true, "max_in_flight": 4, "backoff_initial_ms": 5, "backoff_multiplier": 6,
+            "backoff_max_ms": 7, "backoff_jitter_percent": 8, "rate_limit": 9, "rate_period_ms": 10,
+        });
+        let stored = json!({
+            "max_attempts": 2, "ack_wait_ms": 3000, "ordered": false, "from_end": false,
+            "dead_letters": "all", "paused": true, "max_in_flight": 4, "jitter_percent": 8,
+            "backoff": {"initial_ms": 5, "multiplier": 6, "max_ms": 7},
+            "rate": {"jobs": 9, "period_ms": 10},
+        });
+        let request: WorkSettings = from_value(request).unwrap();
+        let change = SettingsChange::plain_of(&request).then(SettingsChange::default());
+        let settings = Settings::default().changed(change);
+        assert_eq!(to_value(&settings).unwrap(), stored);
+
+        let mut shown = WorkStatus::idle("t".to_owned());
+        settings.show_plain(&mut shown);
+        assert_eq!(WorkSettings::from(shown), request);
     }
 }

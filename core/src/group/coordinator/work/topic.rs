@@ -101,7 +101,8 @@ impl Topic {
 
     /// Returns how many more jobs may be in flight, or `None` if there is no limit.
     fn free_slots(&self) -> Option<usize> {
-        let limit = usize::try_from(self.settings.max_in_flight?.get()).unwrap_or(usize::MAX);
+        let limit = Some(self.settings.max_in_flight).filter(|limit| *limit > 0)?;
+        let limit = usize::try_from(limit).unwrap_or(usize::MAX);
         Some(limit.saturating_sub(self.queues.values().map(Queue::in_flight).sum()))
     }
 

@@ -75,10 +75,8 @@ impl Topic {
 
     /// Returns the setting that keeps jobs that are ready from being delivered.
     fn limited(&self) -> Option<Blocked> {
-        if let Some(limit) = self.settings.max_in_flight
-            && self.free_slots() == Some(0)
-            && self.has_ready()
-        {
+        if self.free_slots() == Some(0) && self.has_ready() {
+            let limit = self.settings.max_in_flight;
             let message = format!("the queue has reached its limit of {limit} job(s) in flight");
             return Some(Blocked::new(BlockedBy::MaxInFlight, None, message));
         }
