@@ -1,16 +1,19 @@
 //! The configuration of a topic, as brokers store and describe it.
 
-mod retention_groups;
+mod described;
 
+pub use described::TopicConfig;
+
+use crate::ids::GroupId;
 use crate::limits::DEDUP_WINDOW_MS_DEFAULT;
 use crate::partitioner::Partitioner;
 use crate::record::Compression;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// Settings of one topic.
+/// A topic's settings in the brokers. The client does not export this type, so it can gain fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TopicConfig {
+pub struct StoredConfig {
     /// The requested number of replicas per partition. A partition's actual number of replicas may
     /// differ while brokers are missing.
     pub replication_factor: u32,
@@ -47,13 +50,14 @@ pub struct TopicConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dedup_window_ms: Option<u64>,
     /// The topic's Kafka configuration entries that have no corresponding field in this struct.
-    ///
-    /// One reserved entry holds [`Self::retention_groups`]. [`Self::kafka_entries`] omits it.
-    #[serde(flatten, with = "retention_groups")]
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub kafka_settings: BTreeMap<String, String>,
+    /// The groups that must all finish a record before it is deleted, if there are any.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub retention_groups: BTreeSet<GroupId>,
 }
 
-impl TopicConfig {
+impl StoredConfig {
     /// Returns the default settings with the given replication factor and `min_isr`.
     pub fn with_copies(replication_factor: u32, min_isr: u32) -> Self {
         Self {
@@ -69,6 +73,7 @@ impl TopicConfig {
             partitioner: Partitioner::default(),
             dedup_window_ms: None,
             kafka_settings: BTreeMap::new(),
+            retention_groups: BTreeSet::new(),
         }
     }
 

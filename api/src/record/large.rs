@@ -3,14 +3,14 @@
 //!
 //! Only a Kafka batch, or a batch of one record, may be large. A client that reads Pubsub's own
 //! format therefore receives a large batch only when a single record does not fit into an ordinary
-//! batch. Code that publishes a batch must check its size against [`TopicConfig::batch_bytes_max`].
+//! batch. Code that publishes a batch must check its size against [`StoredConfig::batch_bytes_max`].
 
 use super::Batch;
 use crate::ids::TopicName;
 use crate::limits::{
     BATCH_BYTES_MAX, KEY_AND_HEADERS_BYTES_MAX, LARGE_BATCH_BYTES_MAX, RECORD_BYTES_MAX,
 };
-use crate::topic::TopicConfig;
+use crate::topic::StoredConfig;
 use std::io::Cursor;
 
 /// The space that a record leaves in a batch for framing and dead-letter headers, in bytes.
@@ -94,7 +94,7 @@ pub(super) fn json_string(text: &str, beside: usize) -> Option<Vec<u8>> {
     Some(string)
 }
 
-impl TopicConfig {
+impl StoredConfig {
     /// Returns the limit for the combined size of a published record's key, headers and value.
     pub fn record_bytes_max(&self) -> usize {
         self.max_record_bytes.map_or(RECORD_BYTES_MAX, |bytes| {

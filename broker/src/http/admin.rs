@@ -185,7 +185,11 @@ pub(crate) async fn alter(
         altered.warnings = app.retention_warnings(&cx, &altered.topic).await;
     }
     if let Some(before) = before {
-        altered = altered.compared_with(&before.config, before.partitions.len(), before.grown);
+        altered = altered.compared_with(
+            &before.config.clone().into(),
+            before.partitions.len(),
+            before.grown,
+        );
     }
     if bypasses_owner && let Some(owner) = &altered.topic.config.owner {
         altered.warnings.extend(drift_warning(owner));

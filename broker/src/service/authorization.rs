@@ -125,7 +125,7 @@ impl Context {
     pub(super) fn may_skip_retained(&self, group: &GroupId, image: &Image) -> ServiceResult<()> {
         let topics = image.topics.values();
         topics
-            .filter(|entry| entry.config.retention_groups().contains(group))
+            .filter(|entry| entry.config.retention_groups.contains(group))
             .try_for_each(|entry| self.may_skip_records(entry.name.as_str()))
             .map_err(|error| {
                 // The original message would reveal the topic's name.

@@ -7,7 +7,7 @@ use crate::service::error::{ServiceResult, topic_not_found};
 use crate::service::router::Operation;
 use crate::service::topics::Topic;
 use pubsub_core::access::GrantSpecs;
-use pubsub_core::control::image::{BrokerState, Image, PartitionEntry, TopicConfig, TopicEntry};
+use pubsub_core::control::image::{BrokerState, Image, PartitionEntry, StoredConfig, TopicEntry};
 use pubsub_core::ids::{BrokerId, GroupId, TopicId, TopicPartition};
 use pubsub_core::partition::{ReplicaView, Role};
 use pubsub_core::peer::request::Describe;
@@ -134,7 +134,7 @@ pub(crate) fn describe(
             .collect(),
         partition_count: entry.partitions.len(),
         replication_factor: entry.config.replication_factor,
-        config: visible_config(cx, &entry.config),
+        config: visible_config(cx, &entry.config).into(),
         partitions,
     }
 }
@@ -142,16 +142,15 @@ pub(crate) fn describe(
 /// Returns a topic's settings without the names of groups that the caller may not see. They are
 /// replaced rather than omitted, because a backup or a mirror without them would delete records
 /// that they have not finished.
-pub(super) fn visible_config(cx: &Context, config: &TopicConfig) -> TopicConfig {
+pub(super) fn visible_config(cx: &Context, config: &StoredConfig) -> StoredConfig {
     let shown = |group: GroupId| match cx.lists_group(group.as_str()) {
         true => group,
         false => GroupId::try_from(HIDDEN_GROUP).expect("a valid name"),
     };
-    let groups = config.retention_groups().into_iter().map(shown).collect();
-
-    let mut visible = config.clone();
-    visible.set_retention_groups(&groups);
-    visible
+    StoredConfig {
+        retention_groups: config.retention_groups.iter().cloned().map(shown).collect(),
+        ..config.clone()
+    }
 }
 
 pub(crate) fn describe_partitions(

@@ -8,7 +8,7 @@ use crate::service::holdings::{Claim, Holder, Holdings};
 use bytes::Bytes;
 use prometheus_client::metrics::counter::Counter;
 use pubsub_core::Mono;
-use pubsub_core::control::image::{Image, TopicConfig};
+use pubsub_core::control::image::{Image, StoredConfig};
 use pubsub_core::limits::LARGE_BATCH_BYTES_MAX;
 use pubsub_core::memory::{
     LeaseId, PIECE_BYTES, PROMPT_MS, Priority, READ_WAIT_MS, Responses, Share,
@@ -192,7 +192,7 @@ impl Memory {
     ///
     /// # Cancel safety
     /// This method is cancel safe, but a cancelled call loses its place in the queue.
-    pub(crate) async fn admit_copy(&self, config: &TopicConfig) -> Option<OwnedSemaphorePermit> {
+    pub(crate) async fn admit_copy(&self, config: &StoredConfig) -> Option<OwnedSemaphorePermit> {
         if !config.allows_large_records() {
             return None;
         }

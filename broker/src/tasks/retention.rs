@@ -119,7 +119,7 @@ fn bounded(
         let age_ms = topic
             .config
             .retention_ms
-            .filter(|_| topic.config.retention_groups().is_empty())
+            .filter(|_| topic.config.retention_groups.is_empty())
             .map(|age| i64::try_from(age).unwrap_or(i64::MAX));
         let limits = Limits {
             age_ms,

@@ -8,7 +8,7 @@ use super::source::Source;
 use crate::exit::Failure;
 use crate::signals::say;
 use futures::{StreamExt, TryStreamExt};
-use pubsub_core::control::image::TopicConfig;
+use pubsub_core::control::image::StoredConfig;
 use pubsub_core::ids::{Offset, TopicName};
 use pubsub_core::mirror::unread;
 use pubsub_core::mirror::wire::{Action, ITEMS_MAX, ListedTopic, ModeChange, Outcome};
@@ -32,7 +32,7 @@ pub(super) async fn check_log_starts(
     let positions: Vec<_> = topics.iter().flat_map(positions_of).collect();
     let has_retention = |topic: &ListedTopic| {
         let config = &topic.settings.config;
-        has_limit(config) || !config.retention_groups().is_empty()
+        has_limit(config) || !config.retention_groups.is_empty()
     };
 
     let mut is_complete = true;
@@ -133,7 +133,7 @@ async fn lift_limits(
     target: &Cluster,
     topic: &TopicName,
     (partition, first): (u32, Offset),
-    config: &mut TopicConfig,
+    config: &mut StoredConfig,
 ) -> Outcome<()> {
     let now_ms = jiff::Timestamp::now().as_millisecond();
     let mut from = first;
@@ -143,7 +143,7 @@ async fn lift_limits(
 
         // Retention deletes in order, so only the age of the first unread batch matters.
         if let Some(oldest) = page.batches.first().filter(|_| bytes == 0) {
-            if config.retention_groups().is_empty() {
+            if config.retention_groups.is_empty() {
                 let appended_ms = oldest.max_timestamp_ms();
                 config
                     .retention_ms
@@ -173,7 +173,7 @@ async fn lift_limits(
     Ok(())
 }
 
-fn limit_options(config: &TopicConfig) -> String {
+fn limit_options(config: &StoredConfig) -> String {
     let age = config
         .retention_ms
         .map(|ms| format!(" --retention-ms {ms}"));
@@ -183,6 +183,6 @@ fn limit_options(config: &TopicConfig) -> String {
     age.into_iter().chain(size).collect()
 }
 
-fn has_limit(config: &TopicConfig) -> bool {
+fn has_limit(config: &StoredConfig) -> bool {
     config.retention_ms.is_some() || config.retention_bytes.is_some()
 }

@@ -121,7 +121,7 @@ fn explain(failure: &Failure) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use pubsub_core::control::image::TopicConfig;
+    use pubsub_core::control::image::StoredConfig;
     use pubsub_core::mirror::wire::TopicSettings;
     use pubsub_core::mirror::{Mode, RESERVED_GENERATION, Status};
 
@@ -133,7 +133,7 @@ mod tests {
             settings: TopicSettings {
                 partitions: 1,
                 grown: false,
-                config: TopicConfig::with_copies(1, 1),
+                config: StoredConfig::with_copies(1, 1),
             },
             mirror: Status::default(),
             copied_ends: Vec::new(),

@@ -9,7 +9,7 @@ mod risks;
 mod scenarios;
 
 use super::fixture::b;
-use super::image::{BrokerState, Image, ImageHash, TopicConfig};
+use super::image::{BrokerState, Image, ImageHash, StoredConfig};
 use super::{
     Action, Command, Control, ControlConfig, Event, Hard, Input, Outcome, Refusal, Ticket, fixture,
 };
@@ -376,7 +376,7 @@ impl Cluster {
         to: u32,
         name: &str,
         partitions: u32,
-        config: TopicConfig,
+        config: StoredConfig,
     ) -> Result<Outcome, Refusal> {
         self.sequence += 1;
         let id = TopicId(Uuid::from_u128(u128::from(self.sequence)));

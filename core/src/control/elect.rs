@@ -176,7 +176,7 @@ mod tests {
     use super::*;
     use crate::control::drain;
     use crate::control::fixture::{b, done};
-    use crate::control::image::{BrokerState, TopicConfig};
+    use crate::control::image::{BrokerState, StoredConfig};
     use crate::control::policy;
     use crate::control::{Command, fixture};
     use crate::ids::LeaderEpoch;
@@ -319,7 +319,7 @@ mod tests {
             "the topic does not say so"
         );
         let (id, topic) = image.topics.first_key_value().unwrap();
-        let config = TopicConfig {
+        let config = StoredConfig {
             unclean_election: true,
             ..topic.config.clone()
         };

@@ -2,7 +2,7 @@
 //! elections, and the changes between consecutive metadata images.
 
 use super::image::{
-    BrokerEntry, BrokerState, Image, PartitionEntry, RebalanceState, TopicConfig, TopicEntry,
+    BrokerEntry, BrokerState, Image, PartitionEntry, RebalanceState, StoredConfig, TopicEntry,
 };
 use crate::ids::{BrokerId, ControllerEpoch, LeaderEpoch, TopicId, TopicName};
 use crate::limits::EVENTS_PER_IMAGE_MAX;
@@ -243,7 +243,7 @@ fn topic_events(
 }
 
 /// Returns the API names of the settings that differ.
-pub(super) fn changed_settings(old: &TopicConfig, new: &TopicConfig) -> Vec<String> {
+pub(super) fn changed_settings(old: &StoredConfig, new: &StoredConfig) -> Vec<String> {
     let named = [
         (
             "replication_factor",
@@ -257,7 +257,7 @@ pub(super) fn changed_settings(old: &TopicConfig, new: &TopicConfig) -> Vec<Stri
         ),
         (
             "retention_groups",
-            old.retention_groups() != new.retention_groups(),
+            old.retention_groups != new.retention_groups,
         ),
         ("compact", old.compact != new.compact),
         (
@@ -274,10 +274,7 @@ pub(super) fn changed_settings(old: &TopicConfig, new: &TopicConfig) -> Vec<Stri
             "dedup_window_ms",
             old.dedup_window_ms != new.dedup_window_ms,
         ),
-        (
-            "kafka_settings",
-            old.kafka_entries().ne(new.kafka_entries()),
-        ),
+        ("kafka_settings", old.kafka_settings != new.kafka_settings),
         ("owner", old.owner != new.owner),
     ];
     named
@@ -420,7 +417,7 @@ mod tests {
         let made = with_topic();
         assert_eq!(kinds(&differences(&none, &made)), ["topic_created"]);
         let id = *made.topics.keys().next().unwrap();
-        let config = TopicConfig {
+        let config = StoredConfig {
             retention_ms: Some(1),
             ..fixture::config(2, 1)
         };

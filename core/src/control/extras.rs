@@ -7,7 +7,7 @@
 
 use super::Refusal;
 use super::change::invalid;
-use super::image::{Image, TopicConfig};
+use super::image::{Image, StoredConfig};
 use super::kafka_settings::{self, Edit};
 use crate::control::settings::settled;
 use crate::feature::Feature;
@@ -16,7 +16,7 @@ use crate::limits::DEDUP_WINDOW_MS_MAX;
 use crate::peer::{Change, TopicChange};
 use crate::wire::admin::{Partitioner, TopicCreation, TopicPatch};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// The options of a topic change that are sent separately from its [`TopicPatch`]. The controller
 /// applies them after the settings in the patch, in the same commit.
@@ -75,13 +75,8 @@ impl Extras {
         &self,
         image: &Image,
         fields: &TopicPatch,
-        mut config: TopicConfig,
-    ) -> Result<TopicConfig, Refusal> {
-        // The retention groups are set last, so that a reset of the Kafka settings keeps them.
-        let groups = fields.retention_groups.clone();
-        let groups = groups.unwrap_or_else(|| config.retention_groups());
-        config.set_retention_groups(&BTreeSet::new());
-
+        mut config: StoredConfig,
+    ) -> Result<StoredConfig, Refusal> {
         kafka_settings::drop_outdated(&mut config);
         config.partitioner = self.partitioner.unwrap_or(config.partitioner);
         config.dedup_window_ms = self.dedup_window_ms.unwrap_or(config.dedup_window_ms);
@@ -111,7 +106,6 @@ impl Extras {
             });
         }
 
-        config.set_retention_groups(&groups);
         Ok(config)
     }
 }
@@ -204,7 +198,7 @@ mod tests {
         .config;
         assert_eq!(
             *config,
-            TopicConfig {
+            StoredConfig {
                 retention_ms: Some(5),
                 ..fixture::config(2, 1)
             }
@@ -272,14 +266,16 @@ mod tests {
             ..fixture::image(3)
         };
         let mut config = fixture::config(2, 1);
-        config.set_retention_groups(&BTreeSet::from(["billing".try_into().unwrap()]));
+        config
+            .retention_groups
+            .insert("billing".try_into().unwrap());
 
         let extras = Extras {
             reset: true,
             ..set(&[("segment.ms", "5")])
         };
         let after = extras.apply(&image, &TopicPatch::default(), config.clone());
-        assert_eq!(after.unwrap().retention_groups(), config.retention_groups());
+        assert_eq!(after.unwrap().retention_groups, config.retention_groups);
     }
 
     #[test]

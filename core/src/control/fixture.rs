@@ -1,6 +1,6 @@
 //! Images for tests of the control plane.
 
-use super::image::{BrokerEntry, BrokerState, Image, Op, PartitionEntry, TopicConfig, TopicEntry};
+use super::image::{BrokerEntry, BrokerState, Image, Op, PartitionEntry, StoredConfig, TopicEntry};
 use crate::ids::{
     At, BrokerEpoch, BrokerId, ClusterId, ControllerEpoch, LeaderEpoch, PartEpoch, RunId,
     StorageId, TopicId, TopicName, Voter,
@@ -68,15 +68,15 @@ pub(super) fn image(count: u32) -> Image {
     image
 }
 
-pub(super) fn settings(partitions: u32, like: &TopicConfig) -> TopicPatch {
+pub(super) fn settings(partitions: u32, like: &StoredConfig) -> TopicPatch {
     let owner = like.owner.clone().map(Some);
-    TopicPatch::like(like)
+    TopicPatch::like(&like.clone().into())
         .with_partitions(Some(partitions))
         .with_owner(owner)
 }
 
-pub(super) fn config(replication_factor: u32, min_isr: u32) -> TopicConfig {
-    TopicConfig::with_copies(replication_factor, min_isr)
+pub(super) fn config(replication_factor: u32, min_isr: u32) -> StoredConfig {
+    StoredConfig::with_copies(replication_factor, min_isr)
 }
 
 /// Returns the operation that adds a topic with one partition. The partition has the given

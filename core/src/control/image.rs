@@ -16,7 +16,7 @@ mod topics;
 pub use balancing::{Balancing, Members, RebalanceState};
 pub use broker::{BrokerEntry, BrokerState};
 pub use entries::{PartitionEntry, Placement};
-pub use pubsub_api::topic::TopicConfig;
+pub use pubsub_api::topic::{StoredConfig, TopicConfig};
 pub use tenants::Tenants;
 pub use topics::{TopicEntry, Topics};
 
@@ -146,7 +146,7 @@ pub enum Op {
         entry: Arc<TopicEntry>,
     },
     /// Replaces a topic's settings.
-    SetTopicConfig { id: TopicId, config: TopicConfig },
+    SetTopicConfig { id: TopicId, config: StoredConfig },
     /// Replaces a topic's mode and generation. Needs [`Feature::Mirroring`].
     SetMirroring { id: TopicId, mirroring: Mirroring },
     /// Appends partitions to a topic.

@@ -1,8 +1,8 @@
 //! Maps a topic's configuration to and from Kafka's topic settings.
 //!
-//! Seven Kafka settings, called *views*, correspond to fields of [`TopicConfig`]. For these
+//! Seven Kafka settings, called *views*, correspond to fields of [`StoredConfig`]. For these
 //! settings, the broker's behavior depends only on the field. All other Kafka settings are stored
-//! only in the map [`TopicConfig::kafka_settings`].
+//! only in the map [`StoredConfig::kafka_settings`].
 //!
 //! That map also stores a view's value if the fields alone could not reproduce it. Examples are
 //! `retention.ms=-1`, and a retention limit that has no effect because of `cleanup.policy=compact`.
@@ -11,7 +11,7 @@ mod definitions;
 
 pub use definitions::{DEFINITIONS, Definition, Kind};
 
-use super::image::TopicConfig;
+use super::image::StoredConfig;
 use crate::compaction::Timing;
 use crate::limits::{
     KAFKA_MESSAGE_BYTES_MAX, LARGE_RECORD_BYTES_MAX, RECORD_BYTES_MAX, min_isr_default,
@@ -34,7 +34,7 @@ const UNCLEAN: &str = "unclean.leader.election.enable";
 /// Kafka's default for [`MESSAGE_BYTES`].
 const MESSAGE_BYTES_DEFAULT: u64 = (1 << 20) + 12;
 
-/// The Kafka settings that correspond to fields of `TopicConfig`. `cleanup.policy` must come first,
+/// The Kafka settings that correspond to fields of `StoredConfig`. `cleanup.policy` must come first,
 /// because the meaning of the retention settings depends on it.
 const VIEWS: [&str; 7] = [
     POLICY,
@@ -91,7 +91,7 @@ pub struct Setting {
 }
 
 /// Returns every setting of a topic.
-pub fn describe(config: &TopicConfig) -> Vec<Setting> {
+pub fn describe(config: &StoredConfig) -> Vec<Setting> {
     let mut set = explicit(config);
     let settings = DEFINITIONS.iter().map(|definition| Setting {
         definition,
@@ -104,7 +104,7 @@ pub fn describe(config: &TopicConfig) -> Vec<Setting> {
     settings.collect()
 }
 
-/// Validates a setting that has no field in [`TopicConfig`]. Returns its name, and its value in the
+/// Validates a setting that has no field in [`StoredConfig`]. Returns its name, and its value in the
 /// stored form.
 ///
 /// # Errors
@@ -118,13 +118,13 @@ pub fn without_field(name: &str, value: &str) -> Result<(&'static str, String), 
 }
 
 /// Returns the Kafka settings that a topic sets explicitly.
-fn explicit(config: &TopicConfig) -> Values {
+fn explicit(config: &StoredConfig) -> Values {
     let mut values = of_fields(config);
     values.extend(config.kafka_settings.clone());
     values
 }
 
-fn of_fields(config: &TopicConfig) -> Values {
+fn of_fields(config: &StoredConfig) -> Values {
     let number =
         |field: Option<u64>| field.map(|number| number.min(i64::MAX.cast_unsigned()).to_string());
     let policy = if has_retention(config) {
@@ -152,7 +152,7 @@ fn of_fields(config: &TopicConfig) -> Values {
         .collect()
 }
 
-fn has_retention(config: &TopicConfig) -> bool {
+fn has_retention(config: &StoredConfig) -> bool {
     config.retention_ms.is_some() || config.retention_bytes.is_some()
 }
 
@@ -165,8 +165,8 @@ fn number(values: &Values, name: &str) -> Option<i64> {
 }
 
 /// Returns a copy of `config` whose explicitly set Kafka settings are replaced by `values`.
-fn with_values(config: &TopicConfig, mut values: Values) -> TopicConfig {
-    // Reads a Kafka setting as an optional limit. Kafka allows 0, but the fields of `TopicConfig`
+fn with_values(config: &StoredConfig, mut values: Values) -> StoredConfig {
+    // Reads a Kafka setting as an optional limit. Kafka allows 0, but the fields of `StoredConfig`
     // require at least 1, so 0 becomes 1. A negative number means no limit.
     let limit = |name| {
         u64::try_from(number(&values, name)?)
@@ -176,7 +176,7 @@ fn with_values(config: &TopicConfig, mut values: Values) -> TopicConfig {
     let deletes = has_policy(&values, "delete");
     let factor = config.replication_factor;
     let min_isr = limit(MIN_ISR).and_then(|min_isr| u32::try_from(min_isr).ok());
-    let mut next = TopicConfig {
+    let mut next = StoredConfig {
         compact: has_policy(&values, "compact"),
         retention_ms: limit(RETENTION_MS).filter(|_| deletes),
         retention_bytes: limit(RETENTION_BYTES).filter(|_| deletes),
@@ -202,7 +202,7 @@ fn with_values(config: &TopicConfig, mut values: Values) -> TopicConfig {
 /// Kafka's default is slightly above `RECORD_BYTES_MAX`, Pubsub's default limit. Setting Kafka's
 /// default explicitly must not raise the topic's limit, so values up to that default are capped at
 /// `RECORD_BYTES_MAX`.
-fn record_limit(config: &TopicConfig, message_bytes: u64) -> u64 {
+fn record_limit(config: &StoredConfig, message_bytes: u64) -> u64 {
     let is_raised =
         message_bytes > MESSAGE_BYTES_DEFAULT || config.max_record_bytes == Some(message_bytes);
     message_bytes.min(if is_raised {
@@ -217,10 +217,10 @@ fn record_limit(config: &TopicConfig, message_bytes: u64) -> u64 {
 /// # Errors
 /// Returns a message that names the unknown or invalid setting.
 pub(super) fn edited(
-    config: &TopicConfig,
+    config: &StoredConfig,
     reset: bool,
     edits: &BTreeMap<String, Edit>,
-) -> Result<TopicConfig, String> {
+) -> Result<StoredConfig, String> {
     let mut values = if reset {
         Values::new()
     } else {
@@ -250,7 +250,7 @@ pub(super) fn edited(
 ///
 /// # Errors
 /// Returns a message that names the invalid setting.
-pub fn mirrored(values: &BTreeMap<String, String>) -> Result<TopicConfig, String> {
+pub fn mirrored(values: &BTreeMap<String, String>) -> Result<StoredConfig, String> {
     let mut edits = BTreeMap::new();
     for Definition { name, default, .. } in DEFINITIONS {
         if MIRRORED.contains(&name)
@@ -261,9 +261,9 @@ pub fn mirrored(values: &BTreeMap<String, String>) -> Result<TopicConfig, String
         }
     }
 
-    let blank = TopicConfig {
+    let blank = StoredConfig {
         partitioner: Partitioner::Murmur2,
-        ..TopicConfig::with_copies(1, 1)
+        ..StoredConfig::with_copies(1, 1)
     };
     edited(&blank, false, &edits)
 }
@@ -325,10 +325,10 @@ fn check_supported(values: &Values) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the name of a Kafka setting that contradicts the corresponding `TopicConfig` field in
+/// Returns the name of a Kafka setting that contradicts the corresponding `StoredConfig` field in
 /// the same request. `asked` is the configuration that the request's fields describe. `edited` is
 /// that configuration with the request's Kafka settings applied.
-pub(super) fn overridden(edited: &TopicConfig, asked: &TopicConfig) -> Option<&'static str> {
+pub(super) fn overridden(edited: &StoredConfig, asked: &StoredConfig) -> Option<&'static str> {
     let found = of_fields(edited);
     let wanted = of_fields(asked);
     // `min.insync.replicas` may exceed the replication factor, but the field `min_isr` is capped at
@@ -340,8 +340,8 @@ pub(super) fn overridden(edited: &TopicConfig, asked: &TopicConfig) -> Option<&'
 }
 
 /// Removes each entry of `kafka_settings` that contradicts the corresponding field of
-/// `TopicConfig`. Call this function after changing those fields directly.
-pub(super) fn drop_outdated(config: &mut TopicConfig) {
+/// `StoredConfig`. Call this function after changing those fields directly.
+pub(super) fn drop_outdated(config: &mut StoredConfig) {
     for name in VIEWS {
         if !config.kafka_settings.contains_key(name) {
             continue;
@@ -359,9 +359,9 @@ pub(super) fn drop_outdated(config: &mut TopicConfig) {
     }
 }
 
-/// Removes the entries of `kafka_settings` that correspond to fields of `TopicConfig`. Returns
+/// Removes the entries of `kafka_settings` that correspond to fields of `StoredConfig`. Returns
 /// whether the resulting configuration can be stored without `Feature::TopicExtras`.
-pub(super) fn reduce_to_fields(config: &mut TopicConfig) -> bool {
+pub(super) fn reduce_to_fields(config: &mut StoredConfig) -> bool {
     config
         .kafka_settings
         .retain(|name, _| !VIEWS.contains(&name.as_str()));
@@ -371,14 +371,14 @@ pub(super) fn reduce_to_fields(config: &mut TopicConfig) -> bool {
 }
 
 /// Returns whether the cleanup policy is `compact` without `delete`.
-pub fn is_only_compacted(config: &TopicConfig) -> bool {
+pub fn is_only_compacted(config: &StoredConfig) -> bool {
     config.compact && !has_policy(&explicit(config), "delete")
 }
 
 /// Returns the range of timestamps that a Kafka producer's records may have, if the topic
 /// limits it. `now_ms` is called only if there is a limit.
 pub fn allowed_timestamps(
-    config: &TopicConfig,
+    config: &StoredConfig,
     now_ms: impl FnOnce() -> i64,
 ) -> Option<RangeInclusive<i64>> {
     let limit = |name| number(&config.kafka_settings, name).filter(|limit| *limit < i64::MAX);
@@ -396,7 +396,7 @@ pub fn allowed_timestamps(
 
 /// Returns the topic's time limits for compaction: how long tombstones are kept, and the minimum
 /// and maximum compaction lag.
-pub fn compaction_timing(config: &TopicConfig) -> Timing {
+pub fn compaction_timing(config: &StoredConfig) -> Timing {
     let get = |name| number(&config.kafka_settings, name);
     let default = Timing::default();
     Timing {

@@ -1,7 +1,7 @@
 //! Changes the mode of a topic, and copies the settings of a mirror's source.
 
 use super::change::{Change, changed, conflict, invalid, lead, not_internal, ours, size};
-use super::image::{Image, Op, TopicConfig, TopicEntry};
+use super::image::{Image, Op, StoredConfig, TopicEntry};
 use super::{Extras, Refusal, topics};
 use crate::feature::Feature;
 use crate::ids::{Offset, TopicId, TopicName, TopicPartition};
@@ -18,8 +18,8 @@ const ID_BYTES_MAX: usize = 64;
 
 /// Returns the settings of a mirror: those of its source, except for how it is replicated and who
 /// owns it.
-pub fn mirrored_config(source: &TopicConfig, own: &TopicConfig) -> TopicConfig {
-    let mut config = TopicConfig {
+pub fn mirrored_config(source: &StoredConfig, own: &StoredConfig) -> StoredConfig {
+    let mut config = StoredConfig {
         replication_factor: own.replication_factor,
         min_isr: own.min_isr,
         unclean_election: own.unclean_election,
@@ -317,17 +317,17 @@ fn update(
 fn checked_config(
     image: &Image,
     settings: &TopicSettings,
-    own: &TopicConfig,
-) -> Result<TopicConfig, Refusal> {
+    own: &StoredConfig,
+) -> Result<StoredConfig, Refusal> {
     let config = mirrored_config(&settings.config, own);
-    let extras = Extras::from_settings(&mut TopicPatch::like(&config));
+    let extras = Extras::from_settings(&mut TopicPatch::like(&config.clone().into()));
     extras.apply(image, &TopicPatch::default(), config.clone())?;
     topics::check_config(image, &config)?;
     Ok(config)
 }
 
 /// Returns whether a source may have written and removed a tombstone since `copied_ms`.
-fn outlasts_tombstones(config: &TopicConfig, copied_ms: i64, now_ms: i64) -> bool {
+fn outlasts_tombstones(config: &StoredConfig, copied_ms: i64, now_ms: i64) -> bool {
     let kept_ms = super::kafka_settings::compaction_timing(config).tombstone_ms;
     config.compact && now_ms.saturating_sub(copied_ms) > kept_ms.max(BEHIND_MS_MIN)
 }
@@ -349,7 +349,7 @@ fn before_update(mut next: Mirroring, entry: &TopicEntry, now_ms: i64) -> Mirror
     next
 }
 
-fn reported(current: &Mirroring, config: &TopicConfig, report: &Report, now_ms: i64) -> Mirroring {
+fn reported(current: &Mirroring, config: &StoredConfig, report: &Report, now_ms: i64) -> Mirroring {
     let mut next = current.clone();
     let Some(following) = &mut next.following else {
         return next;
@@ -486,7 +486,7 @@ mod tests {
     const DAY_MS: i64 = 86_400_000;
 
     fn follow(compact: bool) -> Follow {
-        let mut config = TopicConfig::with_copies(1, 1);
+        let mut config = StoredConfig::with_copies(1, 1);
         config.compact = compact;
         Follow {
             source: Origin {

@@ -14,7 +14,7 @@
 
 use super::Refusal;
 use super::change::{Change, candidate, changed, conflict, invalid, lead, ours, size, takes_none};
-use super::image::{Image, Op, PartitionEntry, TopicConfig, TopicEntry};
+use super::image::{Image, Op, PartitionEntry, StoredConfig, TopicEntry};
 use super::placement::Load;
 use crate::ids::{BrokerId, TopicId, TopicName, TopicPartition};
 use crate::limits::REPLICATION_FACTOR_MAX;
@@ -32,7 +32,7 @@ pub(super) fn target(entry: &PartitionEntry) -> Vec<BrokerId> {
 }
 
 /// Returns the replicas that a partition would keep if its move were cancelled.
-pub fn replicas_after_cancel(config: &TopicConfig, entry: &PartitionEntry) -> Vec<BrokerId> {
+pub fn replicas_after_cancel(config: &StoredConfig, entry: &PartitionEntry) -> Vec<BrokerId> {
     target(&cancelled(config, entry))
 }
 
@@ -86,7 +86,7 @@ pub(crate) fn finish(image: &Image, avoid: &BTreeSet<BrokerId>, rules: Rules) ->
 
 fn finished(
     image: &Image,
-    config: &TopicConfig,
+    config: &StoredConfig,
     entry: &PartitionEntry,
     avoid: &BTreeSet<BrokerId>,
     rules: Rules,
@@ -173,7 +173,7 @@ pub(super) fn reassign(
 
 fn check_target(
     image: &Image,
-    config: &TopicConfig,
+    config: &StoredConfig,
     entry: &PartitionEntry,
     partition: u32,
     wanted: &[BrokerId],
@@ -224,7 +224,7 @@ pub(super) fn cancel_moves(image: &Image, name: &TopicName) -> Result<Change, Re
 /// An added replica that is already in sync is removed as in any move, once enough other replicas
 /// are in sync. However, added replicas stay if the original ones are fewer than the replication
 /// factor. In that case they were added because the factor was raised.
-pub(super) fn cancelled(config: &TopicConfig, entry: &PartitionEntry) -> PartitionEntry {
+pub(super) fn cancelled(config: &StoredConfig, entry: &PartitionEntry) -> PartitionEntry {
     if entry.adding.is_empty() && entry.removing.is_empty() {
         return entry.clone();
     }
@@ -257,7 +257,7 @@ pub(super) fn resize(
     image: &Image,
     id: TopicId,
     topic: &TopicEntry,
-    wanted: &TopicConfig,
+    wanted: &StoredConfig,
 ) -> Result<Vec<Op>, Refusal> {
     let mut load = Load::of(image);
     let resized = wanted.replication_factor != topic.config.replication_factor;

@@ -2,7 +2,7 @@
 
 use super::Refusal;
 use super::change::{changed, conflict, size, takes_none};
-use super::image::{Image, Op, PartitionEntry, Placement, TopicConfig, TopicEntry};
+use super::image::{Image, Op, PartitionEntry, Placement, StoredConfig, TopicEntry};
 use crate::feature::Feature;
 use crate::ids::{BrokerId, LeaderEpoch, PartEpoch, TopicId, TopicName, TopicPartition};
 use crate::limits::{
@@ -86,7 +86,7 @@ impl Load {
     /// Brokers that are temporarily down (`away`) count toward the replication factor, as in
     /// Kafka's KRaft mode. Otherwise a broker restart would either block topic creation or leave
     /// the topic with too few replicas permanently.
-    pub(super) fn enough_for_new(&self, config: &TopicConfig) -> Result<(), Refusal> {
+    pub(super) fn enough_for_new(&self, config: &StoredConfig) -> Result<(), Refusal> {
         self.enough(config.min_isr)?;
         if self.live.len() + self.away.len() >= size(config.replication_factor) {
             return Ok(());
@@ -134,7 +134,7 @@ impl Load {
     pub(super) fn place(
         &mut self,
         index: u32,
-        config: &TopicConfig,
+        config: &StoredConfig,
         leader: Option<BrokerId>,
     ) -> PartitionEntry {
         let count = size(config.replication_factor);
@@ -172,7 +172,7 @@ impl Load {
     pub(super) fn assign(
         &mut self,
         image: &Image,
-        config: &TopicConfig,
+        config: &StoredConfig,
         count: u32,
         assigned: &[Vec<BrokerId>],
     ) -> Result<Vec<PartitionEntry>, Refusal> {
@@ -192,7 +192,7 @@ impl Load {
     fn assign_partition(
         &mut self,
         image: &Image,
-        config: &TopicConfig,
+        config: &StoredConfig,
         replicas: &[BrokerId],
     ) -> Result<PartitionEntry, Refusal> {
         let factor = config.replication_factor;
@@ -260,13 +260,13 @@ fn internal_id(image: &Image, name: &str) -> TopicId {
 
 /// Returns the settings of an internal topic that has `replicas` replicas of each partition. The
 /// replication factor is capped at three.
-pub(super) fn internal_settings(replicas: usize) -> TopicConfig {
+pub(super) fn internal_settings(replicas: usize) -> StoredConfig {
     let replicas = replicas.min(INTERNAL_REPLICAS);
     let replication_factor = u32::try_from(replicas).expect("at most three");
     let min_isr = min_isr_default(replication_factor);
-    TopicConfig {
+    StoredConfig {
         compact: true,
-        ..TopicConfig::with_copies(replication_factor, min_isr)
+        ..StoredConfig::with_copies(replication_factor, min_isr)
     }
 }
 

@@ -1,18 +1,17 @@
 //! Applies the settings of a request to a topic's configuration.
 
-use super::image::TopicConfig;
+use super::image::StoredConfig;
 use crate::limits::min_isr_default;
 use crate::wire::admin::TopicPatch;
 
 /// Returns the topic's configuration after `settings` are applied to its previous configuration,
 /// `before`. `before` is `None` for a new topic. The request's additional options in
-/// [`super::Extras`], such as the partitioner, are not applied here. Neither is
-/// `retention_groups`, which is applied together with them.
+/// [`super::Extras`], such as the partitioner, are not applied here.
 pub(super) fn settled(
     settings: &TopicPatch,
-    before: Option<&TopicConfig>,
+    before: Option<&StoredConfig>,
     default_replication_factor: u32,
-) -> TopicConfig {
+) -> StoredConfig {
     let replication_factor = settings
         .replication_factor
         .or(before.map(|before| before.replication_factor))
@@ -30,8 +29,8 @@ pub(super) fn settled(
 
     let before = before
         .cloned()
-        .unwrap_or_else(|| TopicConfig::with_copies(replication_factor, min_isr));
-    TopicConfig {
+        .unwrap_or_else(|| StoredConfig::with_copies(replication_factor, min_isr));
+    StoredConfig {
         replication_factor,
         min_isr,
         retention_ms: settings.retention_ms.unwrap_or(before.retention_ms),
@@ -41,6 +40,10 @@ pub(super) fn settled(
         compression: settings.compression.unwrap_or(before.compression),
         unclean_election: settings.unclean_election.unwrap_or(before.unclean_election),
         owner: settings.owner.clone().unwrap_or(before.owner),
+        retention_groups: settings
+            .retention_groups
+            .clone()
+            .unwrap_or(before.retention_groups),
         partitioner: before.partitioner,
         dedup_window_ms: before.dedup_window_ms,
         kafka_settings: before.kafka_settings,

@@ -6,11 +6,10 @@
 
 use super::change::{Change, conflict, invalid, not_internal, ours, size};
 use super::event::changed_settings;
-use super::image::{Image, Op, TopicConfig, TopicEntry};
-use super::moves;
+use super::image::{Image, Op, StoredConfig, TopicEntry};
 use super::placement::Load;
 use super::tenants::{bounded_replication_factor, check_partition_quota, check_replication_factor};
-use super::{Extras, Refusal};
+use super::{Extras, Refusal, moves};
 use crate::control::settings::settled;
 use crate::feature::Feature;
 use crate::ids::{BrokerId, LeaderEpoch, TopicId, TopicName};
@@ -195,7 +194,7 @@ fn create_existing(
 
     // Exclude the topic's owner from the comparison of settings, because `check_claim` has already
     // checked the owner.
-    let wanted = TopicConfig {
+    let wanted = StoredConfig {
         owner: entry.config.owner.clone(),
         ..config.clone()
     };
@@ -216,7 +215,7 @@ fn create_existing(
 
     let mut ops = Vec::new();
     if take_ownership && settings.owner.is_some() && config.owner != entry.config.owner {
-        let config = TopicConfig {
+        let config = StoredConfig {
             owner: config.owner,
             ..entry.config.clone()
         };
@@ -435,7 +434,7 @@ fn check_claim(
     }
 }
 
-pub(super) fn check_config(image: &Image, config: &TopicConfig) -> Result<(), Refusal> {
+pub(super) fn check_config(image: &Image, config: &StoredConfig) -> Result<(), Refusal> {
     if config.compression.is_some() && !image.has(Feature::TopicCompression) {
         let detail = "topic compression is not available until about ten minutes after all brokers are \
             upgraded; until then omit compression, or compress in the producer";
@@ -499,8 +498,8 @@ pub(super) fn check_config(image: &Image, config: &TopicConfig) -> Result<(), Re
     Ok(())
 }
 
-fn check_retention_groups(image: &Image, config: &TopicConfig) -> Result<(), Refusal> {
-    let count = config.retention_groups().len();
+fn check_retention_groups(image: &Image, config: &StoredConfig) -> Result<(), Refusal> {
+    let count = config.retention_groups.len();
     if count == 0 {
         return Ok(());
     }
@@ -847,7 +846,7 @@ mod tests {
                 .unwrap()
                 .ops,
         );
-        let old = || TopicConfig {
+        let old = || StoredConfig {
             retention_ms: Some(60_000),
             ..fixture::config(3, 2)
         };
@@ -860,7 +859,7 @@ mod tests {
             (2, fixture::config(1, 2), &["replication_factor"]),
             (
                 1,
-                TopicConfig {
+                StoredConfig {
                     unclean_election: true,
                     ..old()
                 },

@@ -48,7 +48,7 @@ pub struct DescribedTopics {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use pubsub_api::topic::TopicConfig;
+    use pubsub_api::topic::StoredConfig;
     use serde_json::json;
 
     #[test]
@@ -60,7 +60,7 @@ mod tests {
             "topic": "orders", "name": "orders", "id": "7d444840-9dc0-41d1-b245-5ffdce74fad2",
             "owner": 1, "leader": 1, "followers": [2], "replicas": [1, 2], "isr": [1],
             "replica_count": 2, "alive_brokers": [1, 2], "partition_count": 1,
-            "replication_factor": 2, "config": TopicConfig::with_copies(2, 1),
+            "replication_factor": 2, "config": StoredConfig::with_copies(2, 1),
             "partitions": [partition],
         });
         let assert_parsed = |body: &Value, mode: Mode| {

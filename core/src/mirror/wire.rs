@@ -6,7 +6,7 @@ use crate::ids::{At, ClusterId, GroupId, Offset, TopicId, TopicName};
 use crate::selector::Selector;
 use crate::wire::work::WorkSettings;
 use bytes::{Buf, Bytes};
-use pubsub_api::topic::TopicConfig;
+use pubsub_api::topic::StoredConfig;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -33,7 +33,7 @@ pub struct TopicSettings {
     /// Whether partitions were added, so that one key may have records in several of them.
     pub grown: bool,
     /// The mirror keeps its own `replication_factor`, `min_isr`, `unclean_election` and `owner`.
-    pub config: TopicConfig,
+    pub config: StoredConfig,
 }
 
 /// The response of `GET /admin/mirrors`.

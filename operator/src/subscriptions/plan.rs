@@ -13,7 +13,7 @@ use pubsub_client::transport::CallError;
 use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::wire::admin::{GroupStatus, TopicDescription};
 use pubsub_core::wire::error::ProblemCode;
-use pubsub_core::wire::work::{DeadLetterMode, WorkSettings, WorkStatus};
+use pubsub_core::wire::work::{WorkSettings, WorkStatus};
 use std::collections::BTreeMap;
 
 /// The state that a `Subscription` object's spec requests, converted to the names and settings that

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use proptest::prelude::*;
 use proptest::sample::select;
-use pubsub_core::control::image::TopicConfig;
+use pubsub_core::control::image::StoredConfig;
 use pubsub_core::ids::LeaderEpoch;
 use pubsub_core::limits::{JSON_DEPTH_MAX, RECORD_BYTES_MAX};
 use pubsub_core::record::{BatchBuilder, ValueKind};
@@ -206,7 +206,7 @@ fn taken(headers: &HeaderMap, body: Vec<u8>) -> bool {
             &record.value,
         )
     };
-    match read(headers, &body, &TopicConfig::with_copies(1, 1)) {
+    match read(headers, &body, &StoredConfig::with_copies(1, 1)) {
         Ok(Body::One(record)) => one(&record),
         Ok(Body::Lines(lines)) => lines
             .into_batches()

@@ -6,7 +6,7 @@ use crate::http::serve::call::{header_text, without_mark};
 use crate::service::error::{ServiceError, ServiceResult};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
-use pubsub_core::control::image::TopicConfig;
+use pubsub_core::control::image::StoredConfig;
 use pubsub_core::ids::TopicName;
 use pubsub_core::limits::RECORD_BYTES_MAX;
 use pubsub_core::record::{Batch, BatchError, Producer, ValueKind, check_record_size};
@@ -138,7 +138,7 @@ pub(super) fn expansion(body: &Bytes) -> Option<usize> {
 pub(super) fn read<'a>(
     headers: &'a HeaderMap,
     body: &'a Bytes,
-    config: &TopicConfig,
+    config: &StoredConfig,
 ) -> ServiceResult<Body<'a>> {
     let most = config.record_bytes_max().max(RECORD_BYTES_MAX);
     let mut body = parse(headers, body, most, config.batch_bytes_max())?;
@@ -369,7 +369,7 @@ mod tests {
     fn refused(media: &'static str, body: &[u8]) -> ProblemCode {
         let headers = headers(&[("content-type", media)]);
         let body = Bytes::copy_from_slice(body);
-        match read(&headers, &body, &TopicConfig::with_copies(1, 1)) {
+        match read(&headers, &body, &StoredConfig::with_copies(1, 1)) {
             Ok(_) => panic!("{media} was taken"),
             Err(error) => error.code(),
         }
@@ -383,7 +383,7 @@ mod tests {
             ("pubsub-header-trace", "7"),
         ]);
         let body = Bytes::from_static(&[0, 255]);
-        let Body::One(record) = read(&headers, &body, &TopicConfig::with_copies(1, 1)).unwrap()
+        let Body::One(record) = read(&headers, &body, &StoredConfig::with_copies(1, 1)).unwrap()
         else {
             panic!("one record")
         };
@@ -399,7 +399,7 @@ mod tests {
     fn text_becomes_a_json_string() {
         let headers = headers(&[("content-type", "text/plain; charset=utf-8")]);
         let body = Bytes::from_static(b"a \"b\"");
-        let Body::One(record) = read(&headers, &body, &TopicConfig::with_copies(1, 1)).unwrap()
+        let Body::One(record) = read(&headers, &body, &StoredConfig::with_copies(1, 1)).unwrap()
         else {
             panic!("one record")
         };
@@ -416,7 +416,7 @@ mod tests {
             read(
                 &form,
                 &Bytes::from_static(body.as_bytes()),
-                &TopicConfig::with_copies(1, 1),
+                &StoredConfig::with_copies(1, 1),
             )
             .err()
             .map(|error| error.to_string())
@@ -504,7 +504,7 @@ mod tests {
         ] {
             let headers = headers(&[("content-type", media)]);
             let body = Bytes::copy_from_slice(body);
-            let body = read(&headers, &body, &TopicConfig::with_copies(1, 1)).unwrap();
+            let body = read(&headers, &body, &StoredConfig::with_copies(1, 1)).unwrap();
             assert!(body.check_sizes(&topic, 8).is_ok(), "{media}");
             let refused = body.check_sizes(&topic, 7).unwrap_err();
             assert_eq!(refused.code(), ProblemCode::RecordTooLarge, "{media}");

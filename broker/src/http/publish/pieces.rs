@@ -5,7 +5,7 @@ use super::body::Body;
 use super::json::NewRecord;
 use super::{Publish, kafka};
 use crate::service::error::{ServiceError, ServiceResult};
-use pubsub_core::control::image::TopicConfig;
+use pubsub_core::control::image::StoredConfig;
 use pubsub_core::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
 use pubsub_core::quota::Rate;
 use pubsub_core::record::{Batch, BatchBuilder};
@@ -138,7 +138,7 @@ impl Publish<'_> {
     }
 }
 
-fn too_large(count: u32, length: usize, config: &TopicConfig) -> ServiceError {
+fn too_large(count: u32, length: usize, config: &StoredConfig) -> ServiceError {
     let bytes_max = config.batch_bytes_max();
     let detail = if count == 1 {
         format!(

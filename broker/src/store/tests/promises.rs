@@ -2,9 +2,8 @@
 
 use super::*;
 use pubsub_core::control::Event;
-use pubsub_core::control::image::{Image, ImageHash, TopicConfig, TopicEntry, Topics};
-use pubsub_core::ids::{At, ControllerEpoch, StorageId};
-use pubsub_core::ids::{ClusterId, TopicName, Voter};
+use pubsub_core::control::image::{Image, ImageHash, StoredConfig, TopicEntry, Topics};
+use pubsub_core::ids::{At, ClusterId, ControllerEpoch, StorageId, TopicName, Voter};
 use pubsub_core::limits::EVENTS_MAX;
 use std::collections::BTreeMap;
 
@@ -156,7 +155,7 @@ fn topic(name: &str) -> Arc<TopicEntry> {
     let name = TopicName::try_from(name).unwrap();
     Arc::new(TopicEntry {
         name,
-        config: TopicConfig::with_copies(1, 1),
+        config: StoredConfig::with_copies(1, 1),
         partitions: Vec::new(),
         grown: false,
         mirroring: Default::default(),

@@ -45,7 +45,7 @@ pub(super) async fn run(service: &Service) {
 fn led_topics(image: &Image, me: BrokerId) -> Vec<LedTopic> {
     let mut topics = Vec::new();
     for (id, topic) in &image.topics {
-        let groups = topic.config.retention_groups();
+        let groups = topic.config.retention_groups.clone();
         if groups.is_empty() || topic.mirroring.mode == Mode::Mirror {
             continue;
         }
@@ -82,7 +82,7 @@ async fn trim(broker: &Broker, topic: &LedTopic, confirmed: &ConfirmedOffsets) {
     // A group may have been added while the coordinators were being asked.
     let current = broker
         .image()
-        .and_then(|image| Some(image.topics.get(&topic.id)?.config.retention_groups()));
+        .and_then(|image| Some(image.topics.get(&topic.id)?.config.retention_groups.clone()));
     if current.as_ref() != Some(&topic.groups) {
         return;
     }

@@ -4,7 +4,7 @@ use super::client::Client;
 use super::error::{Error, check};
 use super::layout::Topic;
 use crate::mirror::content::{SourceTopic, SourceTopics};
-use pubsub_core::control::image::TopicConfig;
+use pubsub_core::control::image::StoredConfig;
 use pubsub_core::control::kafka_settings;
 use pubsub_core::ids::TopicName;
 use pubsub_core::kafka::admin::configs::OF_TOPIC;
@@ -73,7 +73,7 @@ fn config_of(
     client: &Client,
     name: &TopicName,
     (code, values): &Described,
-) -> Result<Option<TopicConfig>, Error> {
+) -> Result<Option<StoredConfig>, Error> {
     if *code == Code::UnknownTopicOrPartition as i16 {
         return Ok(None);
     }

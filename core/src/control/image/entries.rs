@@ -1,7 +1,7 @@
 //! The state of each partition of a topic.
 
 use crate::ids::{BrokerId, LeaderEpoch, PartEpoch};
-use pubsub_api::topic::TopicConfig;
+use pubsub_api::topic::StoredConfig;
 use serde::{Deserialize, Serialize};
 
 /// One partition's state.
@@ -35,7 +35,7 @@ pub struct PartitionEntry {
 
 impl PartitionEntry {
     /// Returns the minimum number of in-sync replicas with which the partition accepts writes.
-    pub fn floor(&self, config: &TopicConfig) -> u32 {
+    pub fn floor(&self, config: &StoredConfig) -> u32 {
         self.former_min_isr
             .map_or(config.min_isr, |former| former.min(config.min_isr))
             .max(1)
@@ -45,7 +45,7 @@ impl PartitionEntry {
     /// become leader (R7). A restarted replica may have lost the end of its log. Every ISR member
     /// has stored all committed records, so the comparison finds them if at least one compared log
     /// is intact.
-    pub fn logs_to_compare(&self, config: &TopicConfig) -> usize {
+    pub fn logs_to_compare(&self, config: &StoredConfig) -> usize {
         usize::try_from(self.floor(config))
             .unwrap_or(usize::MAX)
             .min(self.isr.len())

@@ -1,6 +1,6 @@
 //! The topics of an image, indexed by id and by name.
 
-use super::{PartitionEntry, TopicConfig};
+use super::{PartitionEntry, StoredConfig};
 use crate::ids::{TopicId, TopicName, TopicPartition};
 use crate::mirror::Mirroring;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -13,7 +13,7 @@ use std::sync::Arc;
 pub struct TopicEntry {
     /// The topic's name, which is unique among existing topics.
     pub name: TopicName,
-    pub config: TopicConfig,
+    pub config: StoredConfig,
     /// The partitions, by index.
     pub partitions: Vec<PartitionEntry>,
     /// Whether partitions were added after the topic was created. A key may then have records in

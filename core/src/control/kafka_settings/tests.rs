@@ -5,14 +5,14 @@ use crate::control::settings::settled;
 use crate::wire::admin::TopicPatch;
 use proptest::prelude::*;
 
-fn set(settings: &[(&str, &str)]) -> Result<TopicConfig, String> {
+fn set(settings: &[(&str, &str)]) -> Result<StoredConfig, String> {
     let edits = settings
         .iter()
         .map(|(name, value)| ((*name).to_owned(), Edit::Set((*value).to_owned())));
-    edited(&TopicConfig::with_copies(3, 2), false, &edits.collect())
+    edited(&StoredConfig::with_copies(3, 2), false, &edits.collect())
 }
 
-fn edit(config: &TopicConfig, name: &str, edit: Edit) -> TopicConfig {
+fn edit(config: &StoredConfig, name: &str, edit: Edit) -> StoredConfig {
     edited(config, false, &BTreeMap::from([(name.to_owned(), edit)])).unwrap()
 }
 
@@ -76,8 +76,8 @@ proptest! {
         let mut unchanged = config.clone();
         drop_outdated(&mut unchanged);
         prop_assert_eq!(&unchanged, &config);
-        let edits = crate::control::Extras::from_settings(&mut TopicPatch::like(&config)).edits;
-        prop_assert_eq!(edited(&settled(&TopicPatch::like(&config), None, 3), false, &edits).unwrap(), config);
+        let edits = crate::control::Extras::from_settings(&mut TopicPatch::like(&config.clone().into())).edits;
+        prop_assert_eq!(edited(&settled(&TopicPatch::like(&config.clone().into()), None, 3), false, &edits).unwrap(), config);
     }
 
     #[test]
@@ -92,7 +92,7 @@ proptest! {
 
 #[test]
 fn every_default_is_valid_and_changes_no_behavior() {
-    let defaults = describe(&TopicConfig::with_copies(3, 2));
+    let defaults = describe(&StoredConfig::with_copies(3, 2));
     let named: Vec<_> = defaults
         .iter()
         .map(|setting| (setting.definition.name, setting.default.as_str()))
@@ -110,12 +110,12 @@ fn every_default_is_valid_and_changes_no_behavior() {
         ),
         (Timing::default(), None)
     );
-    let expected = TopicConfig {
+    let expected = StoredConfig {
         max_record_bytes: Some(1 << 20),
-        ..TopicConfig::with_copies(3, 2)
+        ..StoredConfig::with_copies(3, 2)
     };
     assert_eq!(
-        TopicConfig {
+        StoredConfig {
             kafka_settings: Values::new(),
             ..config
         },
@@ -125,9 +125,9 @@ fn every_default_is_valid_and_changes_no_behavior() {
 
 #[test]
 fn a_record_limit_just_above_the_default_survives_edits_of_other_settings() {
-    let config = TopicConfig {
+    let config = StoredConfig {
         max_record_bytes: Some(1_048_580),
-        ..TopicConfig::with_copies(3, 2)
+        ..StoredConfig::with_copies(3, 2)
     };
     assert_eq!(edit(&config, RETENTION_MS, Edit::Delete), config);
     assert_eq!(

@@ -4,7 +4,7 @@
 pub mod group;
 
 use crate::control::Extras;
-use crate::control::image::TopicConfig;
+use crate::control::image::StoredConfig;
 use crate::control::kafka_settings::{self, DEFINITIONS, Edit, Kind};
 use crate::kafka::codec::{Malformed, Reader, Writer};
 use crate::kafka::{Code, repeats};
@@ -47,7 +47,7 @@ pub struct Config {
 
 impl Config {
     /// Returns all settings of a topic.
-    pub fn of_topic(config: &TopicConfig) -> Vec<Self> {
+    pub fn of_topic(config: &StoredConfig) -> Vec<Self> {
         let settings = kafka_settings::describe(config)
             .into_iter()
             .map(|setting| Self {
@@ -71,7 +71,7 @@ impl Config {
     ) -> Vec<Self> {
         const INT: Kind = Kind::Int(i32::MIN, i32::MAX);
         let new_topic =
-            TopicConfig::with_copies(replication_factor, min_isr_default(replication_factor));
+            StoredConfig::with_copies(replication_factor, min_isr_default(replication_factor));
         let defaults = Self::of_topic(&new_topic)
             .into_iter()
             .filter(|config| !config.default_name.is_empty());

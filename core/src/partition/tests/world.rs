@@ -202,7 +202,7 @@ impl World {
         };
         let topic = TopicEntry {
             name: TopicName::try_from("t").unwrap(),
-            config: TopicConfig::with_copies(3, 2),
+            config: StoredConfig::with_copies(3, 2),
             partitions: vec![entry; partitions],
             grown: false,
             mirroring: Default::default(),

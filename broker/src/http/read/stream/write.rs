@@ -225,7 +225,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::service::topics::Topic;
-    use pubsub_core::control::image::{TopicConfig, TopicEntry};
+    use pubsub_core::control::image::{StoredConfig, TopicEntry};
     use pubsub_core::group::stream::{Commits, Readable, Stream};
     use pubsub_core::ids::{BrokerId, LeaderEpoch, TopicId, TopicName};
     use pubsub_core::record::{BatchBuilder, ValueKind};
@@ -246,7 +246,7 @@ mod tests {
         let name = TopicName::try_from("t").unwrap();
         let entry = Arc::new(TopicEntry {
             name: name.clone(),
-            config: TopicConfig::with_copies(1, 1),
+            config: StoredConfig::with_copies(1, 1),
             partitions: Vec::new(),
             grown: false,
             mirroring: Default::default(),

@@ -2,7 +2,7 @@
 //! the topic is recreated.
 
 use super::*;
-use crate::control::image::{Image, PartitionEntry, TopicConfig, TopicEntry};
+use crate::control::image::{Image, PartitionEntry, StoredConfig, TopicEntry};
 use crate::group::work::jobs::{JobId, JobOperation};
 use crate::group::work::{
     Condition, DeadLetter, DeadLetterOutcome, Found, Peek, Receipt, SettingsChange, Take, Verdicts,
@@ -87,9 +87,9 @@ impl Site {
         };
         let entry = Arc::new(TopicEntry {
             name: TopicName::try_from("orders").unwrap(),
-            config: TopicConfig {
+            config: StoredConfig {
                 compact: true,
-                ..TopicConfig::with_copies(1, 1)
+                ..StoredConfig::with_copies(1, 1)
             },
             partitions: vec![partition; self.partitions.len()],
             grown: self.grown,

@@ -1,0 +1,151 @@
+//! A topic's settings as Rust clients get them.
+//!
+//! Released programs construct and destructure [`TopicConfig`], so it cannot gain a field. It keeps
+//! `retention_groups` in a reserved entry of `kafka_settings`. Its JSON is that of [`StoredConfig`].
+
+use super::{Compression, Partitioner, StoredConfig};
+use crate::ids::GroupId;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The name of the reserved entry. Its value is a JSON array.
+const ENTRY: &str = "pubsub.retention.groups";
+
+/// Settings of one topic. [`StoredConfig`] documents the fields and methods that both types have.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredConfig", into = "StoredConfig")]
+pub struct TopicConfig {
+    pub replication_factor: u32,
+    pub min_isr: u32,
+    pub retention_ms: Option<u64>,
+    pub retention_bytes: Option<u64>,
+    pub compact: bool,
+    pub max_record_bytes: Option<u64>,
+    pub compression: Option<Compression>,
+    pub unclean_election: bool,
+    pub owner: Option<serde_json::Value>,
+    pub partitioner: Partitioner,
+    pub dedup_window_ms: Option<u64>,
+    /// One reserved entry holds [`Self::retention_groups`]. [`Self::kafka_entries`] omits it.
+    pub kafka_settings: BTreeMap<String, String>,
+}
+
+impl TopicConfig {
+    /// Returns the groups that must all finish a record before it is deleted. The set is empty if
+    /// deletion does not depend on groups.
+    pub fn retention_groups(&self) -> BTreeSet<GroupId> {
+        let text = self.kafka_settings.get(ENTRY);
+        text.and_then(|text| serde_json::from_str(text).ok())
+            .unwrap_or_default()
+    }
+
+    /// Replaces [`Self::retention_groups`].
+    pub fn set_retention_groups(&mut self, groups: &BTreeSet<GroupId>) {
+        if groups.is_empty() {
+            self.kafka_settings.remove(ENTRY);
+        } else {
+            let value = serde_json::to_string(groups).expect("plain data");
+            self.kafka_settings.insert(ENTRY.to_owned(), value);
+        }
+    }
+
+    /// Returns the entries of `kafka_settings` that are Kafka settings.
+    pub fn kafka_entries(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.kafka_settings
+            .iter()
+            .filter(|(name, _)| name.as_str() != ENTRY)
+    }
+
+    pub fn with_copies(replication_factor: u32, min_isr: u32) -> Self {
+        StoredConfig::with_copies(replication_factor, min_isr).into()
+    }
+
+    pub fn dedup_window(&self) -> u32 {
+        StoredConfig::from(self.clone()).dedup_window()
+    }
+
+    pub fn uses_append_time(&self) -> bool {
+        StoredConfig::from(self.clone()).uses_append_time()
+    }
+
+    pub fn record_bytes_max(&self) -> usize {
+        StoredConfig::from(self.clone()).record_bytes_max()
+    }
+
+    pub fn allows_large_records(&self) -> bool {
+        StoredConfig::from(self.clone()).allows_large_records()
+    }
+
+    pub fn batch_bytes_max(&self) -> usize {
+        StoredConfig::from(self.clone()).batch_bytes_max()
+    }
+
+    pub fn kafka_record_bytes_max(&self, sent_bytes: usize, uncompressed_bytes: usize) -> usize {
+        StoredConfig::from(self.clone()).kafka_record_bytes_max(sent_bytes, uncompressed_bytes)
+    }
+}
+
+impl From<StoredConfig> for TopicConfig {
+    fn from(config: StoredConfig) -> Self {
+        let mut described = Self {
+            replication_factor: config.replication_factor,
+            min_isr: config.min_isr,
+            retention_ms: config.retention_ms,
+            retention_bytes: config.retention_bytes,
+            compact: config.compact,
+            max_record_bytes: config.max_record_bytes,
+            compression: config.compression,
+            unclean_election: config.unclean_election,
+            owner: config.owner,
+            partitioner: config.partitioner,
+            dedup_window_ms: config.dedup_window_ms,
+            kafka_settings: config.kafka_settings,
+        };
+        described.set_retention_groups(&config.retention_groups);
+        described
+    }
+}
+
+impl From<TopicConfig> for StoredConfig {
+    fn from(mut config: TopicConfig) -> Self {
+        let retention_groups = config.retention_groups();
+        config.kafka_settings.remove(ENTRY);
+        Self {
+            replication_factor: config.replication_factor,
+            min_isr: config.min_isr,
+            retention_ms: config.retention_ms,
+            retention_bytes: config.retention_bytes,
+            compact: config.compact,
+            max_record_bytes: config.max_record_bytes,
+            compression: config.compression,
+            unclean_election: config.unclean_election,
+            owner: config.owner,
+            partitioner: config.partitioner,
+            dedup_window_ms: config.dedup_window_ms,
+            kafka_settings: config.kafka_settings,
+            retention_groups,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn retention_groups_are_a_json_field_that_is_omitted_while_empty() {
+        let released =
+            r#"{"replication_factor":3,"min_isr":2,"compact":false,"kafka_settings":{"a":"b"}"#;
+        let text = format!(r#"{released},"retention_groups":["a,b","c"]}}"#);
+
+        let mut config: TopicConfig = serde_json::from_str(&text).unwrap();
+        assert_eq!(config.retention_groups().len(), 2);
+        assert_eq!(config.kafka_entries().count(), 1);
+        assert_eq!(serde_json::to_string(&config).unwrap(), text);
+
+        config.set_retention_groups(&BTreeSet::new());
+        let text = serde_json::to_string(&config).unwrap();
+        assert_eq!(text, format!("{released}}}"));
+    }
+}
