@@ -121,7 +121,7 @@ pub(crate) struct BackupArgs {
 
 /// The result of a backup into a bucket.
 #[derive(Serialize)]
-struct Outcome {
+struct BucketBackup {
     #[serde(flatten)]
     backup: Summary,
     uploaded_bytes: u64,
@@ -242,7 +242,7 @@ async fn to_bucket(
     let backup = Summary::of(&upload.id, &manifest);
     let uploaded_bytes = upload.bytes.get();
     args.output.print(
-        &Outcome {
+        &BucketBackup {
             backup,
             uploaded_bytes,
             omitted: manifest.omitted.clone(),

@@ -254,7 +254,7 @@ pub enum Action {
         /// The ticket of the request.
         ticket: Ticket,
         /// The committed result, or the reason for the rejection.
-        result: Result<Outcome, Refusal>,
+        result: Result<CommittedChange, Refusal>,
     },
     /// Refuse new publishes to partitions whose leadership is about to move, and respond with
     /// [`Input::Paused`].
@@ -353,7 +353,7 @@ pub enum Command {
         /// The topic's name.
         name: TopicName,
     },
-    /// Creates, replaces or deletes a grant. No topic is affected, so `Outcome::topic` is the nil
+    /// Creates, replaces or deletes a grant. No topic is affected, so `CommittedChange::topic` is the nil
     /// UUID.
     SetGrant {
         /// The grant's name.
@@ -362,7 +362,7 @@ pub enum Command {
         grant: Option<GrantSpec>,
     },
     /// Replaces the keys that verify service account tokens. No topic is affected, so
-    /// `Outcome::topic` is the nil UUID.
+    /// `CommittedChange::topic` is the nil UUID.
     SetAccountKeys {
         /// The keys, as Kubernetes publishes them.
         keys: serde_json::Value,
@@ -377,13 +377,13 @@ pub enum Command {
         /// What the mirror has of its source, if the change promotes it.
         inherited: Option<Inherited>,
     },
-    /// Records that a scheduled backup has succeeded. No topic is affected, so `Outcome::topic` is
+    /// Records that a scheduled backup has succeeded. No topic is affected, so `CommittedChange::topic` is
     /// the nil UUID.
     RecordBackup {
         /// The time of the backup, in milliseconds since 1970.
         at_ms: i64,
     },
-    /// Creates, replaces or deletes a tenant. No topic is affected, so `Outcome::topic` is the nil
+    /// Creates, replaces or deletes a tenant. No topic is affected, so `CommittedChange::topic` is the nil
     /// UUID.
     SetTenant {
         /// The tenant's name.
@@ -393,15 +393,15 @@ pub enum Command {
     },
     /// Drains a broker. Its leaderships and then its replicas move to other brokers, and no new
     /// replicas are placed on it. A voter remains a voter. No topic is affected, so
-    /// `Outcome::topic` is the nil UUID.
+    /// `CommittedChange::topic` is the nil UUID.
     Drain { broker: BrokerId },
-    /// Cancels a drain and returns the broker to service. No topic is affected, so `Outcome::topic`
+    /// Cancels a drain and returns the broker to service. No topic is affected, so `CommittedChange::topic`
     /// is the nil UUID.
     CancelDrain { broker: BrokerId },
     /// Removes a drained and stopped broker from the image. No topic is affected, so
-    /// `Outcome::topic` is the nil UUID.
+    /// `CommittedChange::topic` is the nil UUID.
     ForgetBroker { broker: BrokerId },
-    /// Starts, continues or cancels a rebalance. No topic is affected, so `Outcome::topic` is the
+    /// Starts, continues or cancels a rebalance. No topic is affected, so `CommittedChange::topic` is the
     /// nil UUID.
     Rebalance { request: rebalance::Rebalance },
     /// Lets rebalances move a topic's manually placed partitions.
@@ -442,7 +442,7 @@ pub enum Command {
 
 /// The result of an admin request. It is returned only after it is committed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Outcome {
+pub struct CommittedChange {
     /// The epoch and version of the image that contains the result.
     pub at: At,
     /// The affected topic, or the nil UUID if the command affects no topic.

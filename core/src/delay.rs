@@ -81,7 +81,7 @@ pub struct Destination {
 
 /// How an [`Action::Deliver`] ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum DeliveryEnd {
     /// The records were published, or were dropped because their topic has been deleted. In both
     /// cases they are now logged as done.
     Done,
@@ -441,14 +441,14 @@ impl Delays {
     }
 
     /// Records the outcome of the delivery to a partition.
-    pub fn finish(&mut self, now: Mono, to: TopicPartition, outcome: Outcome) {
+    pub fn finish(&mut self, now: Mono, to: TopicPartition, outcome: DeliveryEnd) {
         let Some(lane) = self.lanes.get_mut(&to).filter(|lane| lane.turn.is_none()) else {
             return;
         };
         let pause = PAUSE_MS.saturating_mul(1_u64.checked_shl(lane.failures).unwrap_or(u64::MAX));
         let (turn, failures) = match outcome {
-            Outcome::Done => (now, 0),
-            Outcome::Failed | Outcome::Fenced => (
+            DeliveryEnd::Done => (now, 0),
+            DeliveryEnd::Failed | DeliveryEnd::Fenced => (
                 now + pause.min(PAUSE_MS_MAX),
                 lane.failures.saturating_add(1),
             ),
@@ -458,12 +458,12 @@ impl Delays {
         self.turns.insert((turn, to));
         self.in_flight -= 1;
         match outcome {
-            Outcome::Done => {
+            DeliveryEnd::Done => {
                 let done = self.pending.offsets(&lane.claimed);
                 done.into_iter().for_each(|offset| _ = self.forget(offset));
             }
-            Outcome::Failed => {}
-            Outcome::Fenced => {
+            DeliveryEnd::Failed => {}
+            DeliveryEnd::Fenced => {
                 lane.intent = None;
                 let number = self.numbers.entry(to).or_default();
                 *number = (*number | u64::from(u16::MAX)) + 1;

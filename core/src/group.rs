@@ -25,7 +25,7 @@ pub use crate::ids::Reader;
 use crate::ids::{ConsumerId, GroupId, TopicId};
 use crate::record::transaction::Marker;
 use crate::selector::Selector;
-use kafka::{Annotation, MemberDetails, Operation, Outcome, Profile, Summary};
+use kafka::{Annotation, MemberDetails, MemberReply, Operation, Profile, Summary};
 use serde::{Deserialize, Serialize};
 use transactions::{InTransaction, TransactionError, TransactionalId};
 use work::jobs::{Cancellation, JobOperation, JobReport, JobStanding};
@@ -316,19 +316,21 @@ pub enum GroupReply {
     /// The response to `List`.
     Listed(Listed),
     /// The response to `Kafka`.
-    Kafka { outcome: Outcome },
+    Kafka { outcome: MemberReply },
     /// The response to `Redrive`. A rejected `Import` also gets this response, if the backup lists
     /// more offset ranges of redriven dead letters than the coordinator can track.
-    Redrive { outcome: redrive::Outcome },
+    Redrive { outcome: redrive::RedriveReply },
     /// The response to `Settle`.
     Settled {
         /// The open intents that publish to one of the topics, or copy dead letters from one.
         intents: Vec<(redrive::LedgerId, redrive::Intent)>,
     },
     /// The response to `Selector`.
-    Selector { outcome: selectors::Outcome },
+    Selector { outcome: selectors::SelectorReply },
     /// The response to `Transaction`.
-    Transaction { outcome: transactions::Outcome },
+    Transaction {
+        outcome: transactions::TransactionReply,
+    },
     /// The response to `ListTransactions`.
     Transactions {
         /// Each transactional id with its state.

@@ -27,7 +27,7 @@ use anyhow::Context as _;
 use futures::{FutureExt, StreamExt};
 use kube::runtime::{WatchStreamExt, watcher};
 use manifest::Manifest;
-use pass::{Outcome, Pass, statefulsets};
+use pass::{Pass, Scaled, statefulsets};
 use pubsub_client::Client;
 use report::{Phase, Report, maps};
 use serde_json::json;
@@ -134,7 +134,7 @@ async fn pass(
     let outcome = match &manifest {
         Ok(_) if !is_image_known => {
             let message = format!("Deployment {name}-rollout does not have this revision yet");
-            Outcome::stopped(Phase::Progressing, "Updating", message)
+            Scaled::stopped(Phase::Progressing, "Updating", message)
         }
         Ok(manifest) => {
             context
@@ -157,13 +157,13 @@ async fn pass(
                         return Ok(NEXT);
                     }
                     Some(400 | 403 | 422) => {
-                        Outcome::stopped(Phase::Blocked, "Rejected", describe(&error))
+                        Scaled::stopped(Phase::Blocked, "Rejected", describe(&error))
                     }
-                    _ => Outcome::stopped(Phase::Progressing, "Retrying", describe(&error)),
+                    _ => Scaled::stopped(Phase::Progressing, "Retrying", describe(&error)),
                 },
             }
         }
-        Err(error) => Outcome::stopped(Phase::Blocked, "InvalidManifest", format!("{error:#}")),
+        Err(error) => Scaled::stopped(Phase::Blocked, "InvalidManifest", format!("{error:#}")),
     };
     let Some(brokers) = outcome.brokers else {
         return Ok(NEXT);

@@ -35,7 +35,7 @@ use pubsub_client::retry::RetryPolicy;
 use pubsub_client::transport::CallError;
 use pubsub_core::wire::admin::GroupStatus;
 use pubsub_core::wire::work::{BeginAt, WorkSettings};
-use status::Outcome;
+use status::QueueState;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -256,7 +256,7 @@ async fn reconcile_one(
     context: Arc<Context>,
     key: Key,
     mut entry: Entry,
-    planned: Result<Wanted, Outcome>,
+    planned: Result<Wanted, QueueState>,
 ) -> (Key, Entry, bool) {
     let reconcile_all = async {
         let outcome = match planned {
@@ -271,10 +271,10 @@ async fn reconcile_one(
         if outcome.is_observed() {
             entry.observed_at = Some(Instant::now());
         }
-        entry.was_served |= !matches!(outcome, Outcome::Refused(NOT_A_TENANT, _));
+        entry.was_served |= !matches!(outcome, QueueState::Refused(NOT_A_TENANT, _));
         let settled = matches!(
             outcome,
-            Outcome::Taking(_) | Outcome::Polled(_) | Outcome::Refused(NOT_A_TENANT, _)
+            QueueState::Taking(_) | QueueState::Polled(_) | QueueState::Refused(NOT_A_TENANT, _)
         );
         tell(&context, &key, &mut entry, &outcome)
             .await
@@ -353,7 +353,7 @@ async fn has_finished_jobs(
 }
 
 /// Applies the declared settings to a group if they differ, and returns the group's progress.
-async fn bring(brokers: &Brokers, mut wanted: Wanted) -> Result<Outcome, CallError> {
+async fn bring(brokers: &Brokers, mut wanted: Wanted) -> Result<QueueState, CallError> {
     let (mut group, namesakes) = settle_group(brokers, &mut wanted).await?;
     if let Some(selected) = &wanted.selected {
         let settings = &wanted.settings;
@@ -378,7 +378,7 @@ async fn bring(brokers: &Brokers, mut wanted: Wanted) -> Result<Outcome, CallErr
         progress
             .warnings
             .extend(wanted.earlier.warnings(group.as_ref(), &namesakes));
-        return Ok(Outcome::Taking(progress));
+        return Ok(QueueState::Taking(progress));
     }
 
     let mut work = match wanted.met_by(group.as_ref()) {
@@ -415,7 +415,7 @@ async fn tell(
     context: &Context,
     key: &Key,
     entry: &mut Entry,
-    outcome: &Outcome,
+    outcome: &QueueState,
 ) -> Result<(), kube::Error> {
     let observed_ago = entry.observed_at.map(|at| at.elapsed());
     if status::still_holds(
@@ -426,7 +426,7 @@ async fn tell(
     ) {
         return Ok(());
     }
-    let is_ignored = matches!(outcome, Outcome::Refused(NOT_A_TENANT, _));
+    let is_ignored = matches!(outcome, QueueState::Refused(NOT_A_TENANT, _));
     let mut conditions = entry
         .object
         .status
@@ -467,7 +467,7 @@ pub(crate) fn farewell(object: &Subscription, now: Timestamp) -> Option<Subscrip
     let text = "no operator manages this object any more; the group is unchanged";
     let last = status::status(
         object,
-        &Outcome::Unknown("NoOperator", text.to_owned()),
+        &QueueState::Unknown("NoOperator", text.to_owned()),
         now,
     );
     object

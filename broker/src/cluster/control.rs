@@ -18,8 +18,8 @@ use pubsub_core::Mono;
 use pubsub_core::control::image::Image;
 use pubsub_core::control::rebalance::BalanceMode;
 use pubsub_core::control::{
-    Action, BootstrapObstacle, Command, Control, Event, Hard, Input, Outcome, Refusal, Status,
-    Ticket,
+    Action, BootstrapObstacle, Command, CommittedChange, Control, Event, Hard, Input, Refusal,
+    Status, Ticket,
 };
 use pubsub_core::ids::{BrokerId, ClusterId};
 use pubsub_core::limits::{INBOX_MAX, MESSAGES_MAX, PROTO};
@@ -50,12 +50,12 @@ pub(crate) enum ToControl {
     /// An input that is passed directly to the state machine.
     Input(Input),
     /// Admin commands to commit together, each with a channel for its outcome.
-    ProposeAll(Vec<(Command, oneshot::Sender<Result<Outcome, Refusal>>)>),
+    ProposeAll(Vec<(Command, oneshot::Sender<Result<CommittedChange, Refusal>>)>),
     /// Makes this broker continue as the only voter. The set lists the voters whose volumes are
     /// lost.
     FoundAnew(
         BTreeSet<BrokerId>,
-        oneshot::Sender<Result<Outcome, Refusal>>,
+        oneshot::Sender<Result<CommittedChange, Refusal>>,
     ),
     /// Hands over this broker's roles to other brokers and stops. The channel is notified on
     /// completion.
@@ -91,7 +91,10 @@ impl ControlHandle {
     ///
     /// # Cancel safety
     /// Dropping the future does not undo the request.
-    pub(crate) async fn found_anew(&self, lost: BTreeSet<BrokerId>) -> Result<Outcome, Refusal> {
+    pub(crate) async fn found_anew(
+        &self,
+        lost: BTreeSet<BrokerId>,
+    ) -> Result<CommittedChange, Refusal> {
         let (reply, outcome) = oneshot::channel();
         if self
             .inbox
@@ -112,7 +115,7 @@ impl ControlHandle {
     pub(crate) async fn propose_all(
         &self,
         commands: Vec<Command>,
-    ) -> Vec<Result<Outcome, Refusal>> {
+    ) -> Vec<Result<CommittedChange, Refusal>> {
         let mut all = Vec::new();
         let mut outcomes = Vec::new();
         for command in commands {
@@ -158,7 +161,7 @@ pub(crate) struct ControlTask {
     missing_founders: Vec<BrokerId>,
     bootstrap_obstacle: Option<BootstrapObstacle>,
     heard: BTreeMap<BrokerId, (u64, Instant)>,
-    replies: BTreeMap<Ticket, oneshot::Sender<Result<Outcome, Refusal>>>,
+    replies: BTreeMap<Ticket, oneshot::Sender<Result<CommittedChange, Refusal>>>,
     stopping: Option<oneshot::Sender<()>>,
     next_ticket: u64,
     /// The queues of outgoing messages, two per broker. The `bool` in the key is true for the queue
@@ -290,7 +293,7 @@ impl ControlTask {
         }
     }
 
-    fn ticket(&mut self, reply: oneshot::Sender<Result<Outcome, Refusal>>) -> Ticket {
+    fn ticket(&mut self, reply: oneshot::Sender<Result<CommittedChange, Refusal>>) -> Ticket {
         self.next_ticket += 1;
         let ticket = Ticket(self.next_ticket);
         self.replies.insert(ticket, reply);

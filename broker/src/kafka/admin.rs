@@ -16,7 +16,7 @@ use futures::future::BoxFuture;
 use pubsub_core::control::image::{Image, PartitionEntry};
 use pubsub_core::ids::BrokerId;
 use pubsub_core::kafka::answers::OfTopic;
-use pubsub_core::kafka::cluster::{Outcome, users};
+use pubsub_core::kafka::cluster::{CodedResult, users};
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::{Api, Code, HeadError};
 use pubsub_core::peer::{Change, TopicChange};
@@ -88,7 +88,7 @@ impl Conversation {
 
 /// A function that changes one existing partition.
 type PartitionChange<T> =
-    for<'a> fn(&'a Admin, &'a Topic, (u32, &'a PartitionEntry), T) -> BoxFuture<'a, Outcome>;
+    for<'a> fn(&'a Admin, &'a Topic, (u32, &'a PartitionEntry), T) -> BoxFuture<'a, CodedResult>;
 
 impl Admin {
     /// Applies `change` to each listed partition separately, because the Kafka response has one
@@ -98,7 +98,7 @@ impl Admin {
         topics: Vec<OfTopic<T>>,
         action: &'static str,
         change: PartitionChange<T>,
-    ) -> Vec<OfTopic<Outcome>> {
+    ) -> Vec<OfTopic<CodedResult>> {
         let changes = topics.into_iter().map(|(name, partitions)| async move {
             let topic = &self.topic(&name, action).await;
             let changes = partitions.into_iter().map(|(index, wanted)| async move {

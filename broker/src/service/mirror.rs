@@ -14,7 +14,7 @@ use pubsub_core::control::image::Image;
 use pubsub_core::feature::Feature;
 use pubsub_core::ids::{TopicId, TopicPartition};
 use pubsub_core::mirror::wire::{
-    ITEMS_MAX, ListedTopic, Listing, ModeChanges, ModesChanged, Outcome, TopicSettings,
+    ITEMS_MAX, ItemResult, ListedTopic, Listing, ModeChanges, ModesChanged, TopicSettings,
 };
 use pubsub_core::mirror::{CopyStatus, Status};
 use pubsub_core::partition::ReplicaView;
@@ -156,7 +156,7 @@ fn leader_view(service: &Service, image: &Image, at: TopicPartition) -> ServiceR
 }
 
 /// Leaves out the place of an invalid value, because the user did not write the request.
-fn outcome<T>(result: ServiceResult<T>) -> Outcome<T> {
+fn outcome<T>(result: ServiceResult<T>) -> ItemResult<T> {
     result.map_err(|error| match &error.0.detail {
         Detail::Fields(fields) => {
             let messages: Vec<_> = fields.iter().map(|field| field.msg.as_str()).collect();

@@ -8,7 +8,7 @@ use crate::service::topics::Topic;
 use pubsub_core::access::{Action, What};
 use pubsub_core::feature::Feature;
 use pubsub_core::group::selectors::{
-    MANAGED_SELECTORS_MAX, Matches, Operation, Outcome, RESERVED_PER_PRINCIPAL, SELECTORS_MAX,
+    MANAGED_SELECTORS_MAX, Matches, Operation, RESERVED_PER_PRINCIPAL, SELECTORS_MAX, SelectorReply,
 };
 use pubsub_core::group::work::SettingsChange;
 use pubsub_core::group::{Reader, requests};
@@ -47,7 +47,7 @@ impl Service {
         };
         let mut outcome = ask(Operation::FirstMatches(now.clone())).await?;
 
-        if outcome == Outcome::TooManySelectors
+        if outcome == SelectorReply::TooManySelectors
             && reader.group().is_some()
             && let Some(identity) = cx.principal.identity()
             && self
@@ -61,7 +61,7 @@ impl Service {
             outcome = ask(reserved).await?;
         }
         match outcome {
-            Outcome::FirstMatches(first) => Ok(first),
+            SelectorReply::FirstMatches(first) => Ok(first),
             other => Err(refusal(&other)),
         }
     }
@@ -74,8 +74,8 @@ impl Service {
 }
 
 /// Returns the error for an outcome other than the one that means success.
-pub(super) fn refusal(outcome: &Outcome) -> ServiceError {
-    if *outcome != Outcome::TooManySelectors {
+pub(super) fn refusal(outcome: &SelectorReply) -> ServiceError {
+    if *outcome != SelectorReply::TooManySelectors {
         let detail = "the group's coordinator returned an unexpected response";
         return ServiceError::new(ProblemCode::Internal, detail);
     }

@@ -92,14 +92,14 @@ pub(super) fn index_hasher(key: Option<&StorageKey>, storage_id: StorageId) -> H
 }
 
 /// An encryption key that was derived from a storage key for one run of the broker process.
-struct Session {
+struct RunKey {
     key_id: KeyId,
     cipher: Aes256Gcm,
 }
 
 /// Encrypts new batches and decrypts stored ones. Shared by all threads.
 pub(crate) struct Sealer {
-    sessions: BTreeMap<i64, Session>,
+    sessions: BTreeMap<i64, RunKey>,
     /// The id of the row in the table `key` that identifies the key used to encrypt new batches.
     /// `None` if new batches are stored unencrypted.
     active: Option<i64>,
@@ -188,7 +188,7 @@ impl Sealer {
 
     fn add(&mut self, seal: i64, key_id: KeyId, key: &[u8; 32]) {
         let cipher = Aes256Gcm::new_from_slice(key).expect("a key of 32 bytes");
-        self.sessions.insert(seal, Session { key_id, cipher });
+        self.sessions.insert(seal, RunKey { key_id, cipher });
     }
 
     /// Returns whether new batches are encrypted.

@@ -19,9 +19,9 @@ use pubsub_core::backup::{DelayedPage, ProgressPage, WITH_DISCARDED_HEADER};
 use pubsub_core::health::assessment::Cause;
 use pubsub_core::ids::{At, GroupId, Offset, Reader, TopicName};
 use pubsub_core::mirror::wire::{
-    Action, Export, Exported, FRAMED_MEDIA_TYPE, ITEMS_MAX, Import, Imported, Listing,
-    METADATA_VERSION_HEADER, ModeChange, ModeChanges, ModesChanged, Outcome, Position, Settle,
-    Settled, StateChange, StateChanges, frame, unframe,
+    Action, Export, Exported, FRAMED_MEDIA_TYPE, ITEMS_MAX, Import, Imported, ItemResult, Listing,
+    METADATA_VERSION_HEADER, ModeChange, ModeChanges, ModesChanged, Position, Settle, Settled,
+    StateChange, StateChanges, frame, unframe,
 };
 use pubsub_core::record::Batch;
 use pubsub_core::tenancy::tenant_of_reader;
@@ -147,7 +147,10 @@ impl Cluster {
     }
 
     /// Returns the result of each change, in order.
-    pub(super) async fn change(&self, changes: &[ModeChange]) -> Result<Vec<Outcome<()>>, Failure> {
+    pub(super) async fn change(
+        &self,
+        changes: &[ModeChange],
+    ) -> Result<Vec<ItemResult<()>>, Failure> {
         let mut results = Vec::new();
         for some in changes.chunks(ITEMS_MAX) {
             let body = ModeChanges {
@@ -221,7 +224,7 @@ impl Cluster {
         positions: Vec<Position>,
         bytes_max: usize,
         wait: Duration,
-    ) -> Result<Vec<Outcome<Page>>, Failure> {
+    ) -> Result<Vec<ItemResult<Page>>, Failure> {
         let export = Export {
             positions,
             bytes_max,
@@ -241,7 +244,7 @@ impl Cluster {
         partition: u32,
         from: Offset,
         bytes_max: usize,
-    ) -> Outcome<Page> {
+    ) -> ItemResult<Page> {
         let position = Position {
             topic: topic.clone(),
             topic_id: None,
@@ -254,7 +257,7 @@ impl Cluster {
     pub(super) async fn ends(
         &self,
         positions: Vec<Position>,
-    ) -> Result<Vec<Outcome<End>>, Failure> {
+    ) -> Result<Vec<ItemResult<End>>, Failure> {
         let export = Export {
             positions,
             bytes_max: 0,
@@ -272,7 +275,7 @@ impl Cluster {
     async fn export(
         &self,
         export: &Export,
-    ) -> Result<(Vec<(Outcome<Exported>, Bytes)>, bool), Failure> {
+    ) -> Result<(Vec<(ItemResult<Exported>, Bytes)>, bool), Failure> {
         let request = post("/mirror/export").json(export).probed();
         let answer = self.client.transport().send(request).await?;
         let pages = unframe(answer.body.clone()).ok_or_else(malformed)?;
@@ -283,7 +286,7 @@ impl Cluster {
     pub(super) async fn import(
         &self,
         parts: Vec<(Import, Bytes)>,
-    ) -> Result<Vec<Outcome<Offset>>, Failure> {
+    ) -> Result<Vec<ItemResult<Offset>>, Failure> {
         let count = parts.len();
         let body = Bytes::from(frame(&parts));
         drop(parts);
@@ -460,7 +463,7 @@ fn post(path: &'static str) -> Request {
     Request::new(Method::POST, path).held_for(TIMEOUT)
 }
 
-fn page(head: Exported, mut body: Bytes, was_retried: bool) -> Outcome<Page> {
+fn page(head: Exported, mut body: Bytes, was_retried: bool) -> ItemResult<Page> {
     let mut batches = Vec::new();
     while !body.is_empty() {
         let batch = Batch::decode(body.clone()).map_err(|error| error.to_string())?;

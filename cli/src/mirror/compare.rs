@@ -7,7 +7,7 @@ use super::source::Source;
 use futures::future::try_join;
 use pubsub_core::ids::Offset;
 use pubsub_core::mirror::comparison::Comparison;
-use pubsub_core::mirror::wire::Outcome;
+use pubsub_core::mirror::wire::ItemResult;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub(super) struct Logs<'a> {
 impl Logs<'_> {
     /// Returns an offset below the mirror's `end` at which the logs differ. Fails if that cannot be
     /// decided yet.
-    pub(super) async fn difference(&self, mut end: Offset) -> Outcome<Option<Offset>> {
+    pub(super) async fn difference(&self, mut end: Offset) -> ItemResult<Option<Offset>> {
         let now_ms = jiff::Timestamp::now().as_millisecond();
         let expired_ms = self.link.tombstone_ms.map(|ms| now_ms.saturating_sub(ms));
         let is_kafka = self.source.is_kafka();
@@ -62,7 +62,7 @@ impl Logs<'_> {
         &self,
         comparison: &mut Comparison,
         offsets: Range<Offset>,
-    ) -> Outcome<Offset> {
+    ) -> ItemResult<Offset> {
         let mut from = offsets.start;
         loop {
             let count = usize::try_from(offsets.end - from).unwrap_or(usize::MAX);
@@ -88,7 +88,7 @@ impl Logs<'_> {
     }
 
     /// Reads the source towards its end, until every unmatched record is superseded.
-    async fn explain(&self, comparison: &mut Comparison) -> Outcome<()> {
+    async fn explain(&self, comparison: &mut Comparison) -> ItemResult<()> {
         let Some(mut from) = comparison.needs_later() else {
             return Ok(());
         };
@@ -108,14 +108,14 @@ impl Logs<'_> {
         }
     }
 
-    pub(super) async fn source_page(&self, from: Offset, bytes_max: usize) -> Outcome<Page> {
+    pub(super) async fn source_page(&self, from: Offset, bytes_max: usize) -> ItemResult<Page> {
         let positions = vec![self.link.position(self.partition, from)];
         only(self.source.read(positions, bytes_max, Duration::ZERO).await)
     }
 }
 
 /// A new leader or an open transaction holds records back, which must not count as missing.
-pub(super) fn advanced(from: Offset, next: Offset) -> Outcome<Offset> {
+pub(super) fn advanced(from: Offset, next: Offset) -> ItemResult<Offset> {
     if next > from {
         return Ok(next);
     }
@@ -124,7 +124,7 @@ pub(super) fn advanced(from: Offset, next: Offset) -> Outcome<Offset> {
     ))
 }
 
-fn check_start(page: &Page, from: Offset) -> Outcome<()> {
+fn check_start(page: &Page, from: Offset) -> ItemResult<()> {
     if page.log_start > from {
         return Err("the source deleted records while they were compared".to_owned());
     }
@@ -133,7 +133,7 @@ fn check_start(page: &Page, from: Offset) -> Outcome<()> {
 
 /// A shorter source is not taken as a difference at once, because a former leader may have
 /// responded. If the source has lost records, the comparison fails once it has grown again.
-pub(super) fn check_end(page: &Page, mirror_end: Offset) -> Outcome<()> {
+pub(super) fn check_end(page: &Page, mirror_end: Offset) -> ItemResult<()> {
     if page.end < mirror_end {
         return Err(format!(
             "the source ends at offset {}, before the mirror's {mirror_end}",

@@ -4,7 +4,7 @@ use crate::exit::Failure;
 use pubsub_core::backup::Progress;
 use pubsub_core::ids::{GroupId, Offset, Reader, TopicName};
 use pubsub_core::mirror::Status;
-use pubsub_core::mirror::wire::{Outcome, TopicSettings};
+use pubsub_core::mirror::wire::{ItemResult, TopicSettings};
 use pubsub_core::record::Batch;
 use pubsub_core::wire::work::WorkSettings;
 use std::collections::BTreeSet;
@@ -103,14 +103,17 @@ impl GroupState {
 }
 
 /// Gives the failure of a whole request to each of its `count` items.
-pub(super) fn each<T>(result: Result<Vec<Outcome<T>>, Failure>, count: usize) -> Vec<Outcome<T>> {
+pub(super) fn each<T>(
+    result: Result<Vec<ItemResult<T>>, Failure>,
+    count: usize,
+) -> Vec<ItemResult<T>> {
     result.unwrap_or_else(|failure| {
         let failed = |_| Err(failure.message().to_owned());
         (0..count).map(failed).collect()
     })
 }
 
-pub(super) fn only<T>(result: Result<Vec<Outcome<T>>, Failure>) -> Outcome<T> {
+pub(super) fn only<T>(result: Result<Vec<ItemResult<T>>, Failure>) -> ItemResult<T> {
     let first = each(result, 1).pop();
     first.unwrap_or_else(|| Err("the response is empty".to_owned()))
 }

@@ -13,7 +13,7 @@ use futures::StreamExt;
 use futures::future::{join, join_all};
 use pubsub_core::backup::IMPORT_BATCHES_MAX;
 use pubsub_core::ids::Offset;
-use pubsub_core::mirror::wire::{Extension, ITEMS_MAX, Import, Outcome};
+use pubsub_core::mirror::wire::{Extension, ITEMS_MAX, Import, ItemResult};
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -213,7 +213,7 @@ impl<'a> Copier<'a> {
             .await;
     }
 
-    async fn resume_at(&self, slot: &Slot<'a>, end: Outcome<Offset>) {
+    async fn resume_at(&self, slot: &Slot<'a>, end: ItemResult<Offset>) {
         let checked = match end {
             Ok(end) => self.compare(slot, end).await.map(|()| end),
             Err(error) => Err(error),
@@ -232,7 +232,7 @@ impl<'a> Copier<'a> {
     }
 
     /// Checks that the mirror, which ends at `end`, is a prefix of the source.
-    async fn compare(&self, slot: &Slot<'a>, end: Offset) -> Outcome<()> {
+    async fn compare(&self, slot: &Slot<'a>, end: Offset) -> ItemResult<()> {
         let logs = Logs {
             source: self.source,
             target: self.target,

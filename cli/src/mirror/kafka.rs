@@ -24,7 +24,7 @@ use crate::exit::Failure;
 use client::Client;
 use groups::Groups;
 use pubsub_core::ids::{Reader, TopicName};
-use pubsub_core::mirror::wire::{Outcome, Position};
+use pubsub_core::mirror::wire::{ItemResult, Position};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -74,12 +74,15 @@ impl Kafka {
         positions: &[Position],
         bytes_max: usize,
         wait: Duration,
-    ) -> Result<Vec<Outcome<Page>>, Failure> {
+    ) -> Result<Vec<ItemResult<Page>>, Failure> {
         let is_compacted = |topic: &TopicName| self.compacted.borrow().contains(topic);
         Ok(fetch::pages(&self.client, positions, bytes_max, wait, &is_compacted).await?)
     }
 
-    pub(super) async fn ends(&self, positions: &[Position]) -> Result<Vec<Outcome<End>>, Failure> {
+    pub(super) async fn ends(
+        &self,
+        positions: &[Position],
+    ) -> Result<Vec<ItemResult<End>>, Failure> {
         Ok(offsets::ends(&self.client, positions).await?)
     }
 

@@ -11,7 +11,7 @@ use futures::{StreamExt, TryStreamExt};
 use pubsub_core::control::image::StoredConfig;
 use pubsub_core::ids::{Offset, TopicName};
 use pubsub_core::mirror::unread;
-use pubsub_core::mirror::wire::{Action, ITEMS_MAX, ListedTopic, ModeChange, Outcome};
+use pubsub_core::mirror::wire::{Action, ITEMS_MAX, ItemResult, ListedTopic, ModeChange};
 use std::time::Duration;
 
 /// The number of topics whose unread records are measured concurrently.
@@ -134,7 +134,7 @@ async fn lift_limits(
     topic: &TopicName,
     (partition, first): (u32, Offset),
     config: &mut StoredConfig,
-) -> Outcome<()> {
+) -> ItemResult<()> {
     let now_ms = jiff::Timestamp::now().as_millisecond();
     let mut from = first;
     let mut bytes = 0;

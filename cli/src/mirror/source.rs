@@ -12,7 +12,7 @@ use clap::Args;
 use pubsub_client::credentials::Credentials;
 use pubsub_core::backup::DelayedPage;
 use pubsub_core::ids::{Reader, TopicName};
-use pubsub_core::mirror::wire::{Outcome, Position, Settled};
+use pubsub_core::mirror::wire::{ItemResult, Position, Settled};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -110,7 +110,7 @@ impl Source {
         positions: Vec<Position>,
         bytes_max: usize,
         wait: Duration,
-    ) -> Result<Vec<Outcome<Page>>, Failure> {
+    ) -> Result<Vec<ItemResult<Page>>, Failure> {
         match self {
             Self::Pubsub(cluster) => cluster.read(positions, bytes_max, wait).await,
             Self::Kafka(kafka) => kafka.read(&positions, bytes_max, wait).await,
@@ -121,7 +121,7 @@ impl Source {
     pub(super) async fn ends(
         &self,
         positions: Vec<Position>,
-    ) -> Result<Vec<Outcome<End>>, Failure> {
+    ) -> Result<Vec<ItemResult<End>>, Failure> {
         match self {
             Self::Pubsub(cluster) => cluster.ends(positions).await,
             Self::Kafka(kafka) => kafka.ends(&positions).await,

@@ -18,7 +18,7 @@ use crate::exit::Failure;
 use crate::signals::say;
 use pubsub_core::amount;
 use pubsub_core::ids::{Offset, Reader, TopicName};
-use pubsub_core::mirror::wire::{Action, ITEMS_MAX, ModeChange, Outcome, Report};
+use pubsub_core::mirror::wire::{Action, ITEMS_MAX, ItemResult, ModeChange, Report};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -61,7 +61,7 @@ struct Snapshot {
 type Omissions = BTreeMap<String, String>;
 
 /// The work on one plan.
-struct Session<'a> {
+struct PlanRun<'a> {
     plan: &'a Plan,
     copier: &'a Copier<'a>,
     goal: Goal,
@@ -82,7 +82,7 @@ struct Session<'a> {
     has_lost_contact: bool,
 }
 
-impl Session<'_> {
+impl PlanRun<'_> {
     fn may_leave_out(&self, slot: &Slot<'_>) -> bool {
         self.goal == Goal::Forever && slot.is_stalled()
     }
@@ -193,7 +193,7 @@ impl<'a> Worker<'a> {
         }
 
         let copier = Copier::new(self.source, self.target, plan);
-        let mut session = Session {
+        let mut session = PlanRun {
             plan,
             copier: &copier,
             goal,
@@ -215,7 +215,7 @@ impl<'a> Worker<'a> {
         has_reached.then(|| ends_by_name(&copier.slots, copied))
     }
 
-    async fn supervise(&mut self, session: &mut Session<'_>) -> bool {
+    async fn supervise(&mut self, session: &mut PlanRun<'_>) -> bool {
         loop {
             let started = Instant::now();
             let next_round = started + self.interval.min(REPORT_INTERVAL_MAX);
@@ -236,7 +236,7 @@ impl<'a> Worker<'a> {
     /// reaches its ends before `until`.
     async fn round(
         &mut self,
-        session: &mut Session<'_>,
+        session: &mut PlanRun<'_>,
         taken: Instant,
         until: Instant,
     ) -> Result<Round, Failure> {
@@ -281,7 +281,7 @@ impl<'a> Worker<'a> {
         Ok(Round::Applied)
     }
 
-    async fn read_state(&mut self, session: &mut Session<'_>) -> Result<GroupState, Failure> {
+    async fn read_state(&mut self, session: &mut PlanRun<'_>) -> Result<GroupState, Failure> {
         let groups = self.source.groups().await?;
         self.planner.selection.add_dead_letter_topics(&groups);
 
@@ -303,7 +303,7 @@ impl<'a> Worker<'a> {
     }
 
     /// Plans again, and returns whether the session can continue.
-    async fn is_current(&mut self, session: &mut Session<'_>) -> Result<bool, Failure> {
+    async fn is_current(&mut self, session: &mut PlanRun<'_>) -> Result<bool, Failure> {
         let slots = session.copier.slots.iter();
         let diverged: Vec<_> = slots.filter(|it| it.has_diverged.get()).collect();
         let plan = self.plan().await;
@@ -322,7 +322,7 @@ impl<'a> Worker<'a> {
 
     /// Stops the mirrors whose next snapshot would delete the only copy of delayed records. Returns
     /// whether there are any.
-    fn stop_for_lost_delayed(&mut self, session: &Session<'_>) -> bool {
+    fn stop_for_lost_delayed(&mut self, session: &PlanRun<'_>) -> bool {
         let links = session.delayed.take_losses(&mut self.witness);
         for link in &links {
             let name = session.plan.links[*link].name.clone();
@@ -332,7 +332,7 @@ impl<'a> Worker<'a> {
     }
 
     /// Returns the source's end for each slot, and notes the lags.
-    async fn read_ends(&self, session: &mut Session<'_>) -> Vec<Outcome<End>> {
+    async fn read_ends(&self, session: &mut PlanRun<'_>) -> Vec<ItemResult<End>> {
         let slots = &session.copier.slots;
         let ends_of = |some: &[Slot<'_>]| {
             let positions = some.iter().map(|it| it.link.position(it.partition, 0));
@@ -360,7 +360,7 @@ impl<'a> Worker<'a> {
         ends
     }
 
-    async fn apply(&self, session: &mut Session<'_>, snapshot: &Snapshot) -> Result<(), Failure> {
+    async fn apply(&self, session: &mut PlanRun<'_>, snapshot: &Snapshot) -> Result<(), Failure> {
         let plan = session.plan;
         let ends = ends_by_name(&session.copier.slots, snapshot.ends.iter().copied());
         let held = held_topics(&session.copier.slots, snapshot);
@@ -440,7 +440,7 @@ impl<'a> Worker<'a> {
     }
 
     /// Tells the target and the user how the round went.
-    async fn report(&mut self, session: &Session<'_>, failure: Option<&Failure>) {
+    async fn report(&mut self, session: &PlanRun<'_>, failure: Option<&Failure>) {
         let plan = session.plan;
         let mut reports = link_reports(session, failure);
         let mut lines = BTreeSet::from([summary(plan)]);
@@ -497,8 +497,8 @@ impl<'a> Worker<'a> {
 
 /// Returns the offsets, unless a required end is unknown, or is not final although it must be.
 fn usable_ends(
-    session: &Session<'_>,
-    ends: Vec<Outcome<End>>,
+    session: &PlanRun<'_>,
+    ends: Vec<ItemResult<End>>,
 ) -> Result<Vec<Option<Offset>>, Failure> {
     let usable = session.copier.slots.iter().zip(ends).map(|(slot, end)| {
         let reason = match end {
@@ -518,7 +518,7 @@ fn usable_ends(
 }
 
 /// Takes the waiting snapshot, if the copier reaches its ends before `until`.
-async fn reached_snapshot(session: &mut Session<'_>, until: Instant) -> Option<Snapshot> {
+async fn reached_snapshot(session: &mut PlanRun<'_>, until: Instant) -> Option<Snapshot> {
     let has_reached = |slot: &Slot<'_>, end| slot.has_page.get() && slot.copied.get() >= Some(end);
     loop {
         let ends = &session.waiting.as_ref()?.ends;
@@ -577,7 +577,7 @@ fn ends_by_name(slots: &[Slot<'_>], ends: impl Iterator<Item = Option<Offset>>) 
 
 /// Returns the name, the generation and the report of each link.
 fn link_reports<'a>(
-    session: &Session<'a>,
+    session: &PlanRun<'a>,
     failure: Option<&Failure>,
 ) -> Vec<(&'a TopicName, u64, Report)> {
     let plan = session.plan;

@@ -1,6 +1,6 @@
 //! One run of a user's command for one record.
 
-use super::outcome::Outcome;
+use super::outcome::Attempted;
 use super::value::value;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -123,23 +123,23 @@ impl Command {
         group: &str,
         taken: &TakenRecord,
         stopped: impl Future<Output = ()>,
-    ) -> Outcome {
+    ) -> Attempted {
         let name = self.program.display();
         let child = match self.start(topic, group, taken) {
             Ok(child) => child,
             Err(error) if error.kind() == ErrorKind::ArgumentListTooLong => {
-                return Outcome::FailedPermanently(
+                return Attempted::FailedPermanently(
                     "the record's key and headers are too long for environment variables"
                         .to_owned(),
                 );
             }
-            Err(error) => return Outcome::CannotRun(format!("can't run {name}: {error}")),
+            Err(error) => return Attempted::CannotRun(format!("can't run {name}: {error}")),
         };
         let (ended, cut, last_line) = self.follow(child, value(&taken.record), stopped).await;
         let status = match ended {
             Ok(status) => status,
             Err(error) => {
-                return Outcome::Failed(format!("can't get the exit status of {name}: {error}"));
+                return Attempted::Failed(format!("can't get the exit status of {name}: {error}"));
             }
         };
         let or = |text: String| {
@@ -150,31 +150,31 @@ impl Command {
             }
         };
         match (status.code(), cut) {
-            (Some(0), _) => Outcome::Done,
-            (_, Some(Cut::Interrupted)) => Outcome::Stopped,
-            (_, Some(Cut::TooLong)) => Outcome::Failed(format!(
+            (Some(0), _) => Attempted::Done,
+            (_, Some(Cut::Interrupted)) => Attempted::Stopped,
+            (_, Some(Cut::TooLong)) => Attempted::Failed(format!(
                 "the command was stopped at its time limit of {} s",
                 self.time_limit.as_secs_f64()
             )),
             (Some(PERMANENT_FAILURE), None) => {
-                Outcome::FailedPermanently(or(format!("exit code {PERMANENT_FAILURE}")))
+                Attempted::FailedPermanently(or(format!("exit code {PERMANENT_FAILURE}")))
             }
-            (Some(code), None) if NOT_RUN.contains(&code) => Outcome::CannotRun(format!(
+            (Some(code), None) if NOT_RUN.contains(&code) => Attempted::CannotRun(format!(
                 "the program {name} exited with code {code}, which a shell returns when it cannot find \
                  or execute a command: {}",
                 or("no error output".to_owned())
             )),
             (Some(code), None) if self.snooze_code == Some(code) => {
-                Outcome::Snoozed(self.snooze_delay)
+                Attempted::Snoozed(self.snooze_delay)
             }
-            (Some(code), None) => Outcome::Failed(or(format!("exit code {code}"))),
+            (Some(code), None) => Attempted::Failed(or(format!("exit code {code}"))),
             (None, None) => {
                 let said = if last_line.is_empty() {
                     String::new()
                 } else {
                     format!(": {last_line}")
                 };
-                Outcome::Failed(format!("the command was killed, {status}{said}"))
+                Attempted::Failed(format!("the command was killed, {status}{said}"))
             }
         }
     }
@@ -340,7 +340,7 @@ mod tests {
         }
     }
 
-    async fn run(script: &str, taken: &TakenRecord) -> Outcome {
+    async fn run(script: &str, taken: &TakenRecord) -> Attempted {
         let arguments = ["-c", script].map(OsString::from);
         let command = Command::find(OsStr::new("sh"), &arguments, Duration::from_secs(60)).unwrap();
         command
@@ -352,26 +352,26 @@ mod tests {
     async fn the_exit_code_says_what_becomes_of_a_record_and_the_last_line_why() {
         let taken = record(r#""key":null,"value":1"#);
         for (script, outcome) in [
-            ("true", Outcome::Done),
-            ("exit 3", Outcome::Failed("exit code 3".to_owned())),
+            ("true", Attempted::Done),
+            ("exit 3", Attempted::Failed("exit code 3".to_owned())),
             (
                 "echo first >&2; echo ' smtp 421' >&2; echo >&2; exit 1",
-                Outcome::Failed("smtp 421".to_owned()),
+                Attempted::Failed("smtp 421".to_owned()),
             ),
             (
                 "printf 'no address' >&2; exit 100",
-                Outcome::FailedPermanently("no address".to_owned()),
+                Attempted::FailedPermanently("no address".to_owned()),
             ),
             (
                 "kill -9 $$",
-                Outcome::Failed("the command was killed, signal: 9 (SIGKILL)".to_owned()),
+                Attempted::Failed("the command was killed, signal: 9 (SIGKILL)".to_owned()),
             ),
         ] {
             assert_eq!(run(script, &taken).await, outcome, "{script}");
         }
         let missing = run("no-such-command-at-all", &taken).await;
         assert!(
-            matches!(&missing, Outcome::CannotRun(why) if why.contains("no-such-command")),
+            matches!(&missing, Attempted::CannotRun(why) if why.contains("no-such-command")),
             "{missing:?}"
         );
     }
@@ -382,13 +382,13 @@ mod tests {
         let script = r#"[ "$(cat; echo .)" = 'a"
 $HOME.' ] && [ "$PUBSUB_KEY $PUBSUB_HEADERS" = '`k` {"a":"$(b)"}' ] &&
             [ "$PUBSUB_TOPIC $PUBSUB_GROUP $PUBSUB_PARTITION $PUBSUB_OFFSET $PUBSUB_ATTEMPT $PUBSUB_TIMESTAMP_MS" = 'orders mailers 0 7 2 5' ]"#;
-        assert_eq!(run(script, &taken).await, Outcome::Done);
+        assert_eq!(run(script, &taken).await, Attempted::Done);
         let taken = record(r#""key":"a\u0000","value":{"b": 1.0}"#);
         let script = r#"[ "$(cat)$PUBSUB_KEY$PUBSUB_KEY_ENCODING" = '{"b": 1.0}YQA=base64' ]"#;
-        assert_eq!(run(script, &taken).await, Outcome::Done);
+        assert_eq!(run(script, &taken).await, Attempted::Done);
         let taken = record(r#""key":null,"value":"AAE=","value_encoding":"base64""#);
         let script = r#"[ "$(od -An -tx1 | tr -d ' ')${PUBSUB_KEY-none}" = 0001none ]"#;
-        assert_eq!(run(script, &taken).await, Outcome::Done);
+        assert_eq!(run(script, &taken).await, Attempted::Done);
     }
 
     #[tokio::test]
@@ -398,7 +398,7 @@ $HOME.' ] && [ "$PUBSUB_KEY $PUBSUB_HEADERS" = '`k` {"a":"$(b)"}' ] &&
         taken.record.headers = serde_json::value::RawValue::from_string(headers).unwrap();
         assert!(matches!(
             run("true", &taken).await,
-            Outcome::FailedPermanently(_)
+            Attempted::FailedPermanently(_)
         ));
     }
 
@@ -407,7 +407,7 @@ $HOME.' ] && [ "$PUBSUB_KEY $PUBSUB_HEADERS" = '`k` {"a":"$(b)"}' ] &&
         let mut taken = record(r#""key":null,"value":1"#);
         let value = format!(r#""{}""#, "x".repeat(1 << 20));
         taken.record.value = serde_json::value::RawValue::from_string(value).unwrap();
-        assert_eq!(run("sleep 20 & exit 0", &taken).await, Outcome::Done);
+        assert_eq!(run("sleep 20 & exit 0", &taken).await, Attempted::Done);
     }
 
     #[tokio::test]
@@ -419,12 +419,12 @@ $HOME.' ] && [ "$PUBSUB_KEY $PUBSUB_HEADERS" = '`k` {"a":"$(b)"}' ] &&
         let outcome = short.run("t", "g", &taken, std::future::pending()).await;
         assert_eq!(
             outcome,
-            Outcome::Failed("the command was stopped at its time limit of 0.01 s".to_owned())
+            Attempted::Failed("the command was stopped at its time limit of 0.01 s".to_owned())
         );
         let long = command(Duration::from_secs(600));
         assert_eq!(
             long.run("t", "g", &taken, std::future::ready(())).await,
-            Outcome::Stopped
+            Attempted::Stopped
         );
     }
 

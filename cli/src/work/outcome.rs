@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// How an attempt ended, with a human-readable reason.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum Attempted {
     Done,
     Failed(String),
     FailedPermanently(String),
@@ -18,7 +18,7 @@ pub(super) enum Outcome {
     Unreachable(String),
 }
 
-/// Details from the response of a push endpoint, which accompany an [`Outcome`].
+/// Details from the response of a push endpoint, which accompany an [`Attempted`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Details {
     /// The beginning of the response body. It is sent to the broker as part of the failure reason.

@@ -10,7 +10,7 @@ mod response;
 mod secret;
 mod signature;
 
-use super::outcome::{Details, Outcome};
+use super::outcome::{Attempted, Details};
 use clap::Args;
 use event::Event;
 use outage::{OutageDetector, PAUSE_MIN, Position};
@@ -129,14 +129,14 @@ impl Endpoint {
         topic: &str,
         group: &str,
         taken: &TakenRecord,
-    ) -> (Outcome, Details) {
+    ) -> (Attempted, Details) {
         let Event {
             delivery_id,
             mut headers,
             body,
         } = match Event::new(topic, group, taken, self.passes_content_type) {
             Ok(event) => event,
-            Err(reason) => return (Outcome::FailedPermanently(reason), Details::default()),
+            Err(reason) => return (Attempted::FailedPermanently(reason), Details::default()),
         };
         if let Some(secrets) = &self.secrets {
             headers.extend(secrets.sign(&delivery_id, jiff::Timestamp::now().as_second(), &body));
@@ -159,7 +159,7 @@ impl Endpoint {
         }
     }
 
-    async fn responded(&self, record: Position, response: Response) -> (Outcome, Details) {
+    async fn responded(&self, record: Position, response: Response) -> (Attempted, Details) {
         let status = response.status();
         let reason = format!(
             "HTTP {} {}",
@@ -192,13 +192,13 @@ impl Endpoint {
                 pause: self.pause_after(record, class, None),
                 ..Details::default()
             };
-            return (Outcome::Snoozed(delay), details);
+            return (Attempted::Snoozed(delay), details);
         }
 
         let outcome = match class {
-            Class::Accepted => Outcome::Done,
-            Class::Rejected => Outcome::FailedPermanently(reason),
-            Class::RecordFailed | Class::Ambiguous | Class::Overloaded => Outcome::Failed(reason),
+            Class::Accepted => Attempted::Done,
+            Class::Rejected => Attempted::FailedPermanently(reason),
+            Class::RecordFailed | Class::Ambiguous | Class::Overloaded => Attempted::Failed(reason),
         };
         let details = Details {
             excerpt,
@@ -230,7 +230,7 @@ impl Endpoint {
         }
     }
 
-    fn failed(&self, record: Position, error: reqwest::Error) -> (Outcome, Details) {
+    fn failed(&self, record: Position, error: reqwest::Error) -> (Attempted, Details) {
         let mut outage = self.outage.borrow_mut();
         let pause = if error.is_connect() {
             outage.endpoint_failed(Instant::now())
@@ -245,7 +245,7 @@ impl Endpoint {
         (self.outcome_of(error), details)
     }
 
-    fn outcome_of(&self, error: reqwest::Error) -> Outcome {
+    fn outcome_of(&self, error: reqwest::Error) -> Attempted {
         let error = error.without_url();
         let mut cause: &dyn std::error::Error = &error;
         while let Some(source) = cause.source() {
@@ -253,14 +253,14 @@ impl Endpoint {
         }
         if error.is_connect() {
             let message = format!("can't connect to {}: {cause}", self.origin());
-            Outcome::Unreachable(with_advice(message, &error))
+            Attempted::Unreachable(with_advice(message, &error))
         } else if error.is_timeout() {
-            Outcome::Failed(format!(
+            Attempted::Failed(format!(
                 "no response within the time limit of {} s",
                 self.time_limit.as_secs_f64()
             ))
         } else {
-            Outcome::Failed(format!("the request failed: {cause}"))
+            Attempted::Failed(format!("the request failed: {cause}"))
         }
     }
 }

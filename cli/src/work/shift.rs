@@ -2,7 +2,7 @@
 
 use super::WorkArgs;
 use super::command::Command;
-use super::outcome::{Details, Outcome};
+use super::outcome::{Attempted, Details};
 use super::post::Endpoint;
 use crate::exit::Failure;
 use crate::output;
@@ -157,7 +157,7 @@ impl<'a> Shift<'a> {
         stop_signal().await;
     }
 
-    async fn process(&self, topic: &str, taken: &TakenRecord) -> (Outcome, Details) {
+    async fn process(&self, topic: &str, taken: &TakenRecord) -> (Attempted, Details) {
         let group = &self.args.group;
         let stopped = async {
             // This cannot fail, because the sender lives as long as `self`.
@@ -169,11 +169,13 @@ impl<'a> Shift<'a> {
                 // Commands write to this process's standard output. If that output is unwritable,
                 // it probably caused the command's failure. Report `CannotRun` in that case,
                 // instead of a failed attempt for the record.
-                let has_failed =
-                    matches!(outcome, Outcome::Failed(_) | Outcome::FailedPermanently(_));
+                let has_failed = matches!(
+                    outcome,
+                    Attempted::Failed(_) | Attempted::FailedPermanently(_)
+                );
                 let fault = has_failed.then(output::fault).flatten();
                 (
-                    fault.map_or(outcome, Outcome::CannotRun),
+                    fault.map_or(outcome, Attempted::CannotRun),
                     Details::default(),
                 )
             }
@@ -181,9 +183,9 @@ impl<'a> Shift<'a> {
                 let (outcome, details) = tokio::select! {
                     biased;
                     posted = endpoint.post(topic, group, taken) => posted,
-                    () = stopped => return (Outcome::Stopped, Details::default()),
+                    () = stopped => return (Attempted::Stopped, Details::default()),
                 };
-                let is_unreachable = matches!(outcome, Outcome::Unreachable(_));
+                let is_unreachable = matches!(outcome, Attempted::Unreachable(_));
                 if !is_unreachable && self.unreachable.replace(false) {
                     self.tell(&format!("[info] connected to {}", endpoint.origin()));
                 }
@@ -222,11 +224,11 @@ impl<'a> Shift<'a> {
             ));
         };
         match outcome {
-            Outcome::Done => {
+            Attempted::Done => {
                 self.done.set(self.done.get() + 1);
                 Ok(())
             }
-            Outcome::Failed(reason) => {
+            Attempted::Failed(reason) => {
                 told("failed", &reason);
                 self.failed.set(self.failed.get() + 1);
                 let failed = match retry_after.or(self.args.delay) {
@@ -235,13 +237,13 @@ impl<'a> Shift<'a> {
                 };
                 Err(failed.with_pause(pause))
             }
-            Outcome::FailedPermanently(reason) => {
+            Attempted::FailedPermanently(reason) => {
                 told("failed permanently", &reason);
                 self.failed_permanently
                     .set(self.failed_permanently.get() + 1);
                 Err(Failed::permanent(stored(reason)))
             }
-            Outcome::Snoozed(delay) => {
+            Attempted::Snoozed(delay) => {
                 self.tell(&format!(
                     "[info] {place} offset {offset} attempt {attempt}: snoozed for {} s",
                     delay.as_secs_f64()
@@ -249,8 +251,8 @@ impl<'a> Shift<'a> {
                 self.snoozed.set(self.snoozed.get() + 1);
                 Err(Failed::snooze(delay).with_pause(pause))
             }
-            Outcome::Stopped => Err(Failed::release("the worker was interrupted")),
-            Outcome::Unreachable(reason) => {
+            Attempted::Stopped => Err(Failed::release("the worker was interrupted")),
+            Attempted::Unreachable(reason) => {
                 if !self.unreachable.replace(true) {
                     self.tell(&format!(
                         "[WARN] {reason}; retrying without counting attempts"
@@ -258,7 +260,7 @@ impl<'a> Shift<'a> {
                 }
                 Err(Failed::release(reason).with_pause(pause))
             }
-            Outcome::CannotRun(reason) => {
+            Attempted::CannotRun(reason) => {
                 let given_back = Failed::release(&reason);
                 self.broken.take();
                 self.break_off(

@@ -28,13 +28,13 @@ const BATCHES_IN_FLIGHT_MAX: usize = 16;
 type LaneId = Option<u32>;
 
 /// A record's delivery and, if the record is delayed, the id of its request.
-type Outcome = Result<(Delivery, Option<String>), PublishError>;
+type RecordResult = Result<(Delivery, Option<String>), PublishError>;
 
 struct Item {
     lane: LaneId,
     record: NewRecord,
     arrived: Instant,
-    outcome: oneshot::Sender<Outcome>,
+    outcome: oneshot::Sender<RecordResult>,
     _room: OwnedSemaphorePermit,
 }
 
@@ -54,7 +54,7 @@ pub struct BatchProducer {
 /// A future that resolves to the outcome of publishing one record.
 #[derive(Debug)]
 pub struct Ticket {
-    outcome: oneshot::Receiver<Outcome>,
+    outcome: oneshot::Receiver<RecordResult>,
 }
 
 impl Ticket {

@@ -56,7 +56,7 @@ pub struct Deduplicated {
 }
 
 #[derive(serde::Deserialize)]
-struct Outcome {
+struct KeyedResponse {
     #[serde(default)]
     duplicate: bool,
     id: Option<String>,
@@ -110,7 +110,7 @@ impl Producer {
             records: records.iter().map(NewRecord::body).collect(),
         };
         let answer = self.send_with_key(request.json(&body), key, begun).await?;
-        let Outcome {
+        let KeyedResponse {
             duplicate,
             id,
             warnings,

@@ -11,7 +11,8 @@ mod scenarios;
 use super::fixture::b;
 use super::image::{BrokerState, Image, ImageHash, StoredConfig};
 use super::{
-    Action, Command, Control, ControlConfig, Event, Hard, Input, Outcome, Refusal, Ticket, fixture,
+    Action, Command, CommittedChange, Control, ControlConfig, Event, Hard, Input, Refusal, Ticket,
+    fixture,
 };
 use crate::Mono;
 use crate::ids::{
@@ -43,7 +44,7 @@ struct Cluster {
     /// A broker whose ACCEPT messages are lost, as on links that drop large packets.
     loses_proposals: Option<BrokerId>,
     sequence: u64,
-    replies: BTreeMap<Ticket, Result<Outcome, Refusal>>,
+    replies: BTreeMap<Ticket, Result<CommittedChange, Refusal>>,
     faults: Option<Faults>,
     /// The hash of the committed image of each version. It is used to check that committed images
     /// form a single chain (M1).
@@ -350,7 +351,7 @@ impl Cluster {
             .all(|id| self.nodes[&b(*id)].machine.status(self.now).registered)
     }
 
-    fn propose(&mut self, to: u32, command: Command) -> Result<Outcome, Refusal> {
+    fn propose(&mut self, to: u32, command: Command) -> Result<CommittedChange, Refusal> {
         self.sequence += 1;
         let ticket = Ticket(self.sequence);
         self.give(b(to), Input::Propose { ticket, command });
@@ -358,7 +359,7 @@ impl Cluster {
         self.replies.remove(&ticket).unwrap()
     }
 
-    fn found_anew(&mut self, at: u32, lost: &[u32]) -> Result<Outcome, Refusal> {
+    fn found_anew(&mut self, at: u32, lost: &[u32]) -> Result<CommittedChange, Refusal> {
         self.sequence += 1;
         let ticket = Ticket(self.sequence);
         self.give(
@@ -377,7 +378,7 @@ impl Cluster {
         name: &str,
         partitions: u32,
         config: StoredConfig,
-    ) -> Result<Outcome, Refusal> {
+    ) -> Result<CommittedChange, Refusal> {
         self.sequence += 1;
         let id = TopicId(Uuid::from_u128(u128::from(self.sequence)));
         let name = TopicName::try_from(name).unwrap();

@@ -4,9 +4,8 @@
 use super::draft::Draft;
 use super::handover::replaced_leader;
 use super::image::{BrokerState, Op};
-use super::machine::Control;
-use super::machine::too_new;
-use super::state::{Role, Session};
+use super::machine::{Control, too_new};
+use super::state::{BrokerSession, Role};
 use super::{
     Action, Command, Event, Ticket, drain, elect, forget, moves, policy, rebalance, successors,
     voters,
@@ -137,7 +136,7 @@ impl Control {
             let session = leading
                 .sessions
                 .entry(*id)
-                .or_insert_with(|| Session::new(now, false));
+                .or_insert_with(|| BrokerSession::new(now, false));
             // The controller sends itself no heartbeats, so it fills in its own session.
             if is_me {
                 session.last_ack = now;
@@ -216,7 +215,7 @@ impl Control {
             let session = leading
                 .sessions
                 .entry(id)
-                .or_insert_with(|| Session::new(now, false));
+                .or_insert_with(|| BrokerSession::new(now, false));
             let responding_since = match session.newcomer {
                 Some((run_id, since, last))
                     if run_id == request.run_id && now < last + timing.session =>
@@ -511,8 +510,9 @@ impl Control {
 
         // Do not return leadership to a broker whose metadata lags, because it would be slow to
         // learn that it is the leader.
-        let is_current =
-            |session: &Session| session.applied.version + VERSIONS_BEHIND_MAX >= draft.at().version;
+        let is_current = |session: &BrokerSession| {
+            session.applied.version + VERSIONS_BEHIND_MAX >= draft.at().version
+        };
         let stable = leading
             .sessions
             .iter()

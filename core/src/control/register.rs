@@ -13,8 +13,8 @@ use super::draft::Draft;
 use super::image::{Image, Op};
 use super::machine::Control;
 use super::rebalance::BalanceMode;
-use super::state::{ImageId, Leading, PastChange, Proposal, Role, Session};
-use super::{Action, Event, Outcome, Refusal, Ticket};
+use super::state::{BrokerSession, ImageId, Leading, PastChange, Proposal, Role};
+use super::{Action, CommittedChange, Event, Refusal, Ticket};
 use crate::Mono;
 use crate::ids::{At, BrokerId, ClusterId, ControllerEpoch, StorageId, TopicId, Voter};
 use crate::limits::IMAGE_DELTAS_MAX;
@@ -91,7 +91,7 @@ impl Control {
         let mut leading = Leading::new(now, self.hard.epoch, adopted, granted.clone());
         for id in self.everybody() {
             let voted = granted.contains_key(&id);
-            leading.sessions.insert(id, Session::new(now, voted));
+            leading.sessions.insert(id, BrokerSession::new(now, voted));
         }
         self.election.controller = Some(self.me);
         self.election.role = Role::Leading(Box::new(leading));
@@ -275,7 +275,7 @@ impl Control {
             self.event(event);
         }
         for (ticket, topic, changed) in proposal.replies {
-            let result = Ok(Outcome {
+            let result = Ok(CommittedChange {
                 at: image.at,
                 topic,
                 changed,

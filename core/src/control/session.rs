@@ -9,7 +9,7 @@
 
 use super::image::BrokerState;
 use super::machine::{Control, Stop};
-use super::state::{Leading, Role, Session};
+use super::state::{BrokerSession, Leading, Role};
 use super::timing::Timing;
 use super::{Action, Command, Refusal, Ticket};
 use crate::Mono;
@@ -34,7 +34,8 @@ impl Leading {
     fn is_stuck(&self, now: Mono, timing: &Timing) -> bool {
         let proposal = self.inflight.as_ref();
         let is_overdue = proposal.is_some_and(|it| now >= it.proposed_at + timing.session);
-        let could_lead = |it: &Session| it.can_lead && it.heard.is_some() && it.alive(now, timing);
+        let could_lead =
+            |it: &BrokerSession| it.can_lead && it.heard.is_some() && it.alive(now, timing);
         is_overdue && self.sessions.values().any(could_lead)
     }
 
@@ -52,7 +53,7 @@ impl Leading {
 
 impl Control {
     pub(super) fn leading_deadline(&self, leading: &Leading) -> Mono {
-        let alive = |(id, session): &(&BrokerId, &super::session::Session)| {
+        let alive = |(id, session): &(&BrokerId, &super::session::BrokerSession)| {
             leading.current.is_alive(**id) && !session.gone
         };
         let sessions = leading.sessions.iter().filter(alive);
@@ -111,7 +112,7 @@ impl Control {
                 leading
                     .sessions
                     .entry(peer)
-                    .or_insert_with(|| Session::new(now, false));
+                    .or_insert_with(|| BrokerSession::new(now, false));
             }
             self.send_heartbeat(now, peer);
         }
@@ -267,7 +268,7 @@ impl Control {
         let session = leading
             .sessions
             .entry(from)
-            .or_insert_with(|| Session::new(now, false));
+            .or_insert_with(|| BrokerSession::new(now, false));
         let asked = (*sequence).min(now);
         if votes {
             session.heard = Some(session.heard.map_or(asked, |heard| heard.max(asked)));
@@ -318,7 +319,7 @@ impl Control {
                 let session = leading
                     .sessions
                     .entry(id)
-                    .or_insert_with(|| Session::new(now, false));
+                    .or_insert_with(|| BrokerSession::new(now, false));
                 let fresh = session
                     .newcomer
                     .is_none_or(|(run, _, _)| run != registration.run_id);

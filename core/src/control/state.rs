@@ -177,7 +177,7 @@ pub(super) struct Leading {
     /// enough other replicas. The controller elects no leader for such a partition until its list
     /// of live replicas changes.
     pub(super) awaiting: BTreeMap<TopicPartition, Vec<BrokerId>>,
-    pub(super) sessions: BTreeMap<BrokerId, Session>,
+    pub(super) sessions: BTreeMap<BrokerId, BrokerSession>,
     pub(super) next_heartbeat: Mono,
     /// The earliest time at which the controller may again send HANDOVER, which offers its role to
     /// another voter.
@@ -269,7 +269,7 @@ impl Leading {
 /// The controller's session state for one broker. The state is not persisted, so a new controller
 /// starts every session timeout from the beginning.
 #[derive(Debug)]
-pub(super) struct Session {
+pub(super) struct BrokerSession {
     /// When the broker's registered process was last known to be alive.
     pub(super) last_ack: Mono,
     /// When the last heartbeat that the registered process answered was sent. Unlike `last_ack`,
@@ -308,7 +308,7 @@ pub(super) struct Session {
     pub(super) sent: Option<(At, Mono)>,
 }
 
-impl Session {
+impl BrokerSession {
     pub(super) fn new(now: Mono, heard: bool) -> Self {
         Self {
             last_ack: now,

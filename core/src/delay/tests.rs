@@ -175,7 +175,7 @@ fn a_late_done_for_a_partly_moved_delivery_repeats_nothing() {
     world.advance(0);
     world.restart();
     world.step(usize::MAX, true);
-    world.end_flight(2, Outcome::Failed);
+    world.end_flight(2, DeliveryEnd::Failed);
     (0..5).for_each(|_| world.append(filler()));
     world.step(usize::MAX, true);
     assert_eq!(

@@ -218,7 +218,7 @@ pub struct Assigned {
 pub enum Operation {
     /// Joins the group, which may start a rebalance.
     Join(Join),
-    /// Polls for the outcome of a join that returned [`Outcome::Pending`].
+    /// Polls for the outcome of a join that returned [`MemberReply::Pending`].
     AwaitJoin(ConsumerId),
     /// Requests the member's assignment in the given generation. The group leader's request also
     /// supplies the assignments of all members.
@@ -244,7 +244,7 @@ pub enum Operation {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
-pub enum Outcome {
+pub enum MemberReply {
     /// The operation cannot complete until other members have acted, so the caller must poll again.
     /// The caller is the broker that received the client's request. That request waits there, so it
     /// survives a change of coordinator.
@@ -261,7 +261,7 @@ pub enum Outcome {
     /// is reading them.
     InUse(BTreeSet<TopicId>),
     /// The response to `ShareGroup`.
-    ShareGroup(share::Outcome),
+    ShareGroup(share::ShareReply),
     /// The response to all other operations.
     Done,
 }

@@ -11,7 +11,7 @@ pub(super) mod subscribers;
 
 use super::assignor::assign;
 use super::kafka::Profile;
-use super::session::Session;
+use super::session::MemberSession;
 use super::{GroupError, Held};
 use crate::Mono;
 use crate::ids::{ConsumerId, TopicId};
@@ -88,7 +88,7 @@ pub(super) struct Member {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     spread: bool,
     #[serde(skip)]
-    pub(super) session: Session,
+    pub(super) session: MemberSession,
 }
 
 /// A request to join a group or to renew a membership.
@@ -142,8 +142,8 @@ impl Membership {
             // Only Kafka members choose their session timeout, so `session_ms` is `None` for HTTP
             // consumers.
             member.session = match member.session_ms {
-                Some(timeout_ms) => Session::inherited(now, timeout_ms),
-                None => Session::new(now, GROUP_SESSION_MS),
+                Some(timeout_ms) => MemberSession::inherited(now, timeout_ms),
+                None => MemberSession::new(now, GROUP_SESSION_MS),
             };
         }
         self.kafka
@@ -394,7 +394,7 @@ impl Membership {
             instance: None,
             session_ms: None,
             spread,
-            session: Session::default(),
+            session: MemberSession::default(),
         };
         sharing.members.insert(consumer.clone(), member);
         self.aim(topic);
@@ -478,7 +478,7 @@ impl Membership {
     }
 
     /// Returns whether the member owns the partition, and already owned it in `member_epoch`. If
-    /// so, also renews the member's session, as [`Session::renew_by_commit`] describes.
+    /// so, also renews the member's session, as [`MemberSession::renew_by_commit`] describes.
     pub(super) fn owns(
         &mut self,
         now: Mono,
@@ -572,7 +572,7 @@ impl Sharing {
         let free = (0..self.partitions).filter(|no| meant(*no) && !owned.contains(no));
         let free: Vec<u32> = if heartbeat { vec![] } else { free.collect() };
         let member = self.members.get_mut(consumer).expect("it was admitted");
-        member.session = Session::new(now, member.timeout_ms());
+        member.session = MemberSession::new(now, member.timeout_ms());
         member.session.seen_in = epoch;
         let before = member.assigned.len();
         if !heartbeat {

@@ -66,7 +66,7 @@ pub enum Operation {
 /// The response to an [`Operation`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Outcome {
+pub enum RedriveReply {
     /// The response to `Read`: the redriven offset ranges of each partition that has any.
     Marks(Vec<(u32, Marks)>),
     /// The response to `Begin`: the intent whose batches the caller must publish. If the intent's
@@ -201,7 +201,7 @@ pub struct TooManyRanges;
 impl Ledger {
     /// Returns the response to an operation, and the resulting change to the ledger, if any. The
     /// caller must apply and commit the change before it sends the response.
-    pub(super) fn decide(&self, operation: Operation) -> (Outcome, Option<Change>) {
+    pub(super) fn decide(&self, operation: Operation) -> (RedriveReply, Option<Change>) {
         match operation {
             Operation::Read(log_starts) => {
                 let mut marks = self.marks.clone();
@@ -211,29 +211,29 @@ impl Ledger {
 
                 let is_changed = marks != self.marks || discarded != self.discarded;
                 let change = is_changed.then_some(Change::Trim(log_starts));
-                (Outcome::Marks(marks.into_iter().collect()), change)
+                (RedriveReply::Marks(marks.into_iter().collect()), change)
             }
             Operation::Begin(plan) => match &self.intent {
-                Some(intent) => (Outcome::Open(intent.clone()), None),
+                Some(intent) => (RedriveReply::Open(intent.clone()), None),
                 None => self.begin(&plan),
             },
             Operation::Finish(id) if self.intent.as_ref().is_some_and(|intent| intent.id == id) => {
-                (Outcome::Finished, Some(Change::Finish))
+                (RedriveReply::Finished, Some(Change::Finish))
             }
-            Operation::Finish(_) => (Outcome::Unneeded, None),
+            Operation::Finish(_) => (RedriveReply::Unneeded, None),
             Operation::ReadExcluded => {
                 let excluded = Excluded {
                     discarded: self.discarded.clone().into_iter().collect(),
                     processed: vec![],
                 };
-                (Outcome::Excluded(excluded), None)
+                (RedriveReply::Excluded(excluded), None)
             }
             Operation::Discard(letters) => self.discard(letters),
             Operation::Reinstate(partition, offsets) => self.reinstate(partition, &offsets),
         }
     }
 
-    fn begin(&self, plan: &Plan) -> (Outcome, Option<Change>) {
+    fn begin(&self, plan: &Plan) -> (RedriveReply, Option<Change>) {
         // A dead letter may have been discarded since the plan was made.
         let discarded = self.discarded_of(plan.partition);
         let marks = self.marks_of(plan.partition);
@@ -253,10 +253,10 @@ impl Ledger {
 
         let after = marks.with(&spans);
         if after == marks {
-            return (Outcome::Unneeded, None);
+            return (RedriveReply::Unneeded, None);
         }
         if !self.has_space(&marks, &after) {
-            return (Outcome::TooManyRanges, None);
+            return (RedriveReply::TooManyRanges, None);
         }
 
         // The same failed job may have been written to the dead-letter topic twice. Skip such
@@ -267,7 +267,10 @@ impl Ledger {
         }
         new.retain(|one| jobs.remove(&one.job));
         if new.is_empty() {
-            return (Outcome::Unneeded, Some(Change::Mark(plan.partition, spans)));
+            return (
+                RedriveReply::Unneeded,
+                Some(Change::Mark(plan.partition, spans)),
+            );
         }
 
         // Each batch needs its own producer epoch. If the current producer id has too few epochs
@@ -283,7 +286,10 @@ impl Ledger {
             spans,
             jobs: new.iter().map(|one| one.job).collect(),
         };
-        (Outcome::Open(intent.clone()), Some(Change::Begin(intent)))
+        (
+            RedriveReply::Open(intent.clone()),
+            Some(Change::Begin(intent)),
+        )
     }
 
     /// Returns the change that adds the redriven offset ranges from a backup, or `None` if the

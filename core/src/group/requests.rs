@@ -10,13 +10,12 @@ use super::kafka::{
 };
 use super::mirrored::MirrorEdit;
 use super::redrive::{self, Discards, Excluded, Intent, LedgerId, Marks, Plan, TooManyRanges};
-use super::selectors;
 use super::transactions::{self, Description, Participants, TransactionalId};
 use super::work::jobs::{Cancellation, JobId, JobOperation, JobStanding, JobState};
 use super::work::{SettingsChange, WorkRequest, Worked};
 use super::{
     CommitOffset, GroupDescription, GroupError, GroupReply, GroupRequest, JobPage, JoinTopic,
-    Joined, Listed,
+    Joined, Listed, selectors,
 };
 use crate::backup::Progress;
 use crate::ids::{ConsumerId, GroupId, Offset, Reader, TopicId};
@@ -221,7 +220,7 @@ pub fn selector(
     reader: Reader,
     selector: Selector,
     operation: selectors::Operation,
-) -> Request<selectors::Outcome> {
+) -> Request<selectors::SelectorReply> {
     let request = GroupRequest::Selector {
         reader,
         selector,
@@ -308,7 +307,7 @@ pub fn redrive_marks(ledger: LedgerId, log_starts: Vec<Offset>) -> Request<BTree
     Request::new(
         GroupRequest::Redrive { ledger, operation },
         |reply| match redrive_outcome(reply)? {
-            redrive::Outcome::Marks(marks) => Some(marks.into_iter().collect()),
+            redrive::RedriveReply::Marks(marks) => Some(marks.into_iter().collect()),
             _ => None,
         },
     )
@@ -326,9 +325,9 @@ pub fn begin_redrive(
     Request::new(
         GroupRequest::Redrive { ledger, operation },
         |reply| match redrive_outcome(reply)? {
-            redrive::Outcome::Open(intent) => Some(Ok(Some(intent))),
-            redrive::Outcome::Unneeded => Some(Ok(None)),
-            redrive::Outcome::TooManyRanges => Some(Err(TooManyRanges)),
+            redrive::RedriveReply::Open(intent) => Some(Ok(Some(intent))),
+            redrive::RedriveReply::Unneeded => Some(Ok(None)),
+            redrive::RedriveReply::TooManyRanges => Some(Err(TooManyRanges)),
             _ => None,
         },
     )
@@ -339,7 +338,7 @@ pub fn begin_redrive(
 pub fn finish_redrive(ledger: LedgerId, intent: Uuid) -> Request<bool> {
     let operation = redrive::Operation::Finish(intent);
     Request::new(GroupRequest::Redrive { ledger, operation }, |reply| {
-        Some(redrive_outcome(reply)? == redrive::Outcome::Finished)
+        Some(redrive_outcome(reply)? == redrive::RedriveReply::Finished)
     })
 }
 
@@ -349,7 +348,7 @@ pub fn excluded_dead_letters(ledger: LedgerId) -> Request<Excluded> {
     Request::new(
         GroupRequest::Redrive { ledger, operation },
         |reply| match redrive_outcome(reply)? {
-            redrive::Outcome::Excluded(excluded) => Some(excluded),
+            redrive::RedriveReply::Excluded(excluded) => Some(excluded),
             _ => None,
         },
     )
@@ -364,8 +363,8 @@ pub fn discard_dead_letters(
     Request::new(
         GroupRequest::Redrive { ledger, operation },
         |reply| match redrive_outcome(reply)? {
-            redrive::Outcome::Discarded(counts) => Some(Ok(counts)),
-            redrive::Outcome::TooManyRanges => Some(Err(TooManyRanges)),
+            redrive::RedriveReply::Discarded(counts) => Some(Ok(counts)),
+            redrive::RedriveReply::TooManyRanges => Some(Err(TooManyRanges)),
             _ => None,
         },
     )
@@ -381,8 +380,8 @@ pub fn reinstate_dead_letters(
     Request::new(
         GroupRequest::Redrive { ledger, operation },
         |reply| match redrive_outcome(reply)? {
-            redrive::Outcome::Reinstated => Some(Ok(())),
-            redrive::Outcome::TooManyRanges => Some(Err(TooManyRanges)),
+            redrive::RedriveReply::Reinstated => Some(Ok(())),
+            redrive::RedriveReply::TooManyRanges => Some(Err(TooManyRanges)),
             _ => None,
         },
     )
@@ -414,8 +413,10 @@ pub fn sync(
     Request::new(
         GroupRequest::Kafka { group, operation },
         |reply| match kafka_outcome(reply)? {
-            kafka::Outcome::Synced(kind, protocol, share) => Some(Some((kind, protocol, share))),
-            kafka::Outcome::Pending => Some(None),
+            kafka::MemberReply::Synced(kind, protocol, share) => {
+                Some(Some((kind, protocol, share)))
+            }
+            kafka::MemberReply::Pending => Some(None),
             _ => None,
         },
     )
@@ -440,7 +441,7 @@ pub fn subscription(group: GroupId, member: ConsumerId) -> Request<Subscription>
     Request::new(
         GroupRequest::Kafka { group, operation },
         |reply| match kafka_outcome(reply)? {
-            kafka::Outcome::Subscription(subscription) => Some(subscription),
+            kafka::MemberReply::Subscription(subscription) => Some(subscription),
             _ => None,
         },
     )
@@ -452,7 +453,7 @@ pub fn consumer_heartbeat(group: GroupId, heartbeat: Heartbeat) -> Request<Assig
     Request::new(
         GroupRequest::Kafka { group, operation },
         |reply| match kafka_outcome(reply)? {
-            kafka::Outcome::Assigned(assigned) => Some(assigned),
+            kafka::MemberReply::Assigned(assigned) => Some(assigned),
             _ => None,
         },
     )
@@ -465,7 +466,7 @@ pub fn delete_offsets(group: GroupId, partitions: Partitions) -> Request<BTreeSe
     Request::new(
         GroupRequest::Kafka { group, operation },
         |reply| match kafka_outcome(reply)? {
-            kafka::Outcome::InUse(topics) => Some(topics),
+            kafka::MemberReply::InUse(topics) => Some(topics),
             _ => None,
         },
     )
@@ -475,12 +476,12 @@ pub fn delete_offsets(group: GroupId, partitions: Partitions) -> Request<BTreeSe
 pub fn share_group(
     group: GroupId,
     operation: kafka::share::Operation,
-) -> Request<kafka::share::Outcome> {
+) -> Request<kafka::share::ShareReply> {
     let operation = kafka::Operation::ShareGroup(operation);
     Request::new(
         GroupRequest::Kafka { group, operation },
         |reply| match kafka_outcome(reply)? {
-            kafka::Outcome::ShareGroup(outcome) => Some(outcome),
+            kafka::MemberReply::ShareGroup(outcome) => Some(outcome),
             _ => None,
         },
     )
@@ -583,14 +584,14 @@ fn done(reply: GroupReply) -> Option<()> {
     (reply == GroupReply::Done).then_some(())
 }
 
-fn redrive_outcome(reply: GroupReply) -> Option<redrive::Outcome> {
+fn redrive_outcome(reply: GroupReply) -> Option<redrive::RedriveReply> {
     match reply {
         GroupReply::Redrive { outcome } => Some(outcome),
         _ => None,
     }
 }
 
-fn kafka_outcome(reply: GroupReply) -> Option<kafka::Outcome> {
+fn kafka_outcome(reply: GroupReply) -> Option<kafka::MemberReply> {
     match reply {
         GroupReply::Kafka { outcome } => Some(outcome),
         _ => None,
@@ -598,18 +599,18 @@ fn kafka_outcome(reply: GroupReply) -> Option<kafka::Outcome> {
 }
 
 fn kafka_done(reply: GroupReply) -> Option<()> {
-    (kafka_outcome(reply)? == kafka::Outcome::Done).then_some(())
+    (kafka_outcome(reply)? == kafka::MemberReply::Done).then_some(())
 }
 
 fn generation(reply: GroupReply) -> Option<Option<Generation>> {
     match kafka_outcome(reply)? {
-        kafka::Outcome::Joined(generation) => Some(Some(generation)),
-        kafka::Outcome::Pending => Some(None),
+        kafka::MemberReply::Joined(generation) => Some(Some(generation)),
+        kafka::MemberReply::Pending => Some(None),
         _ => None,
     }
 }
 
-fn transaction_outcome(reply: GroupReply) -> Option<transactions::Outcome> {
+fn transaction_outcome(reply: GroupReply) -> Option<transactions::TransactionReply> {
     match reply {
         GroupReply::Transaction { outcome } => Some(outcome),
         _ => None,
@@ -618,21 +619,21 @@ fn transaction_outcome(reply: GroupReply) -> Option<transactions::Outcome> {
 
 fn next_producer(reply: GroupReply) -> Option<ProducerEpoch> {
     match transaction_outcome(reply)? {
-        transactions::Outcome::Producer(producer) => Some(producer),
+        transactions::TransactionReply::Producer(producer) => Some(producer),
         _ => None,
     }
 }
 
 fn transaction_number(reply: GroupReply) -> Option<TransactionNumber> {
     match transaction_outcome(reply)? {
-        transactions::Outcome::Member(number) => Some(number),
+        transactions::TransactionReply::Member(number) => Some(number),
         _ => None,
     }
 }
 
 fn transaction_description(reply: GroupReply) -> Option<Description> {
     match transaction_outcome(reply)? {
-        transactions::Outcome::Described(description) => Some(description),
+        transactions::TransactionReply::Described(description) => Some(description),
         _ => None,
     }
 }

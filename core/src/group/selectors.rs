@@ -42,7 +42,7 @@ pub enum Operation {
 pub struct TakeAny {
     /// The [`digest`] of the candidates.
     pub digest: u64,
-    /// Sent only after [`Outcome::NeedsCandidates`], so that the cost of an idle worker does not
+    /// Sent only after [`SelectorReply::NeedsCandidates`], so that the cost of an idle worker does not
     /// depend on the number of topics.
     pub candidates: Option<Vec<Candidate>>,
     pub take: Take,
@@ -83,7 +83,7 @@ pub struct Target {
 /// The response to an [`Operation`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Outcome {
+pub enum SelectorReply {
     Worked(WorkedAny),
     /// The take must be repeated with its candidates.
     NeedsCandidates,

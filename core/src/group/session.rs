@@ -6,7 +6,7 @@ use crate::Mono;
 /// stored in the coordinator's log, so a coordinator that takes over starts a new session for every
 /// member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Session {
+pub(super) struct MemberSession {
     pub(super) expires: Mono,
     /// Whether the session was inherited from a previous coordinator, and the member has not sent a
     /// heartbeat or join request to this coordinator yet.
@@ -15,7 +15,7 @@ pub(super) struct Session {
     pub(super) seen_in: u64,
 }
 
-impl Session {
+impl MemberSession {
     /// Returns the session of a member that has just joined or sent a heartbeat.
     pub(super) fn new(now: Mono, timeout_ms: u64) -> Self {
         Self {

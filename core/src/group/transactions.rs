@@ -110,7 +110,7 @@ impl Participants {
 #[non_exhaustive]
 pub enum Operation {
     /// Starts a producer. Aborts any open transaction of this transactional id, and fences the
-    /// earlier producers that used the id. Returns [`Outcome::Producer`].
+    /// earlier producers that used the id. Returns [`TransactionReply::Producer`].
     Init {
         /// How long a transaction may stay open, in milliseconds, from 1 to
         /// [`Durations::timeout_ms_max`].
@@ -122,12 +122,12 @@ pub enum Operation {
         random_id: u64,
     },
     /// Adds participants to the open transaction, and begins one if there is none. Returns
-    /// [`Outcome::Member`].
+    /// [`TransactionReply::Member`].
     Add(ProducerEpoch, Participants),
     /// Checks that all these participants were added to the open transaction. Returns
-    /// [`Outcome::Member`].
+    /// [`TransactionReply::Member`].
     Verify(ProducerEpoch, Participants),
-    /// Commits or aborts the transaction. Returns [`Outcome::Producer`] once the commit or abort
+    /// Commits or aborts the transaction. Returns [`TransactionReply::Producer`] once the commit or abort
     /// markers are written. If writing the markers takes longer than [`WAIT_MS`], the response is
     /// sent as soon as the decision is durable.
     End {
@@ -141,9 +141,9 @@ pub enum Operation {
     },
     /// Aborts the open transaction at an administrator's request, in the same way as a timeout. If
     /// a producer is given, the transaction must belong to that producer. Returns
-    /// [`Outcome::Described`].
+    /// [`TransactionReply::Described`].
     Abort(Option<ProducerEpoch>),
-    /// Requests the current state of the transactional id. Returns [`Outcome::Described`].
+    /// Requests the current state of the transactional id. Returns [`TransactionReply::Described`].
     Describe,
 }
 
@@ -151,7 +151,7 @@ pub enum Operation {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
-pub enum Outcome {
+pub enum TransactionReply {
     /// The producer id and epoch to use from now on.
     Producer(ProducerEpoch),
     /// The participants belong to the open transaction with this number.
@@ -253,6 +253,6 @@ pub struct Ending {
 pub struct InTransaction {
     /// The id of the transaction's producer.
     pub producer_id: u64,
-    /// The number that the coordinator gave the transaction, as returned in [`Outcome::Member`].
+    /// The number that the coordinator gave the transaction, as returned in [`TransactionReply::Member`].
     pub number: TransactionNumber,
 }

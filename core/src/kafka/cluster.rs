@@ -19,7 +19,7 @@ const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
 
 /// Success, or an error code with its message.
-pub type Outcome = Result<(), (Code, Arc<str>)>;
+pub type CodedResult = Result<(), (Code, Arc<str>)>;
 
 /// Reads a list of topics, each with a list of partitions. If a partition is listed more than once,
 /// only its last value is kept.
@@ -57,7 +57,7 @@ pub(super) fn write_topics<T>(
 }
 
 /// Returns a function that writes the code and message of each outcome in a response.
-fn outcomes() -> impl FnMut(&mut Writer, &Outcome) {
+fn outcomes() -> impl FnMut(&mut Writer, &CodedResult) {
     let mut messages = 0;
     move |to, outcome| {
         let (code, message) = outcome
@@ -117,7 +117,7 @@ impl CreatePartitions {
     }
 
     /// Writes the response.
-    pub fn respond(to: &mut Writer, all: &[(String, Outcome)]) {
+    pub fn respond(to: &mut Writer, all: &[(String, CodedResult)]) {
         let mut write = outcomes();
         to.i32(0).list(all, |to, (name, outcome)| {
             write(to.string(name), outcome);
@@ -218,7 +218,7 @@ impl ElectLeaders {
     }
 
     /// Writes the response.
-    pub fn respond(to: &mut Writer, v: i16, code: Code, all: &[OfTopic<Outcome>]) {
+    pub fn respond(to: &mut Writer, v: i16, code: Code, all: &[OfTopic<CodedResult>]) {
         to.i32(0);
         if v >= 1 {
             to.i16(code as i16);
@@ -254,7 +254,7 @@ impl AlterReassignments {
     }
 
     /// Writes the response.
-    pub fn respond(to: &mut Writer, all: &[OfTopic<Outcome>]) {
+    pub fn respond(to: &mut Writer, all: &[OfTopic<CodedResult>]) {
         write_topics(to.i32(0).i16(0).nullable_string(None), all, outcomes());
     }
 }
@@ -269,7 +269,7 @@ pub fn list_reassignments(from: &mut Reader<'_>) -> Result<Option<Vec<OfTopic<()
 }
 
 /// Writes a ListPartitionReassignments response.
-pub fn reassignments(to: &mut Writer, outcome: &Outcome, all: &[OfTopic<PartitionEntry>]) {
+pub fn reassignments(to: &mut Writer, outcome: &CodedResult, all: &[OfTopic<PartitionEntry>]) {
     outcomes()(to.i32(0), outcome);
     write_topics(to, all, |to, partition| {
         for brokers in [&partition.replicas, &partition.adding, &partition.removing] {
@@ -320,7 +320,7 @@ impl DescribeCluster {
 
     /// Writes the response.
     pub fn respond(&self, to: &mut Writer, v: i16, cluster: &Cluster) {
-        let outcome: Outcome = match self.endpoint_type {
+        let outcome: CodedResult = match self.endpoint_type {
             BROKERS => Ok(()),
             CONTROLLERS => Err((
                 Code::MismatchedEndpointType,

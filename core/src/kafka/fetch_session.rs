@@ -17,7 +17,7 @@ const SESSION_BYTES: usize = 256;
 
 /// The partitions that one consumer reads from one broker.
 #[derive(Debug)]
-pub struct Session {
+pub struct FetchSession {
     id: i32,
     /// The epoch that the next request must have.
     epoch: i32,
@@ -33,7 +33,7 @@ struct Tracked {
     reported: Option<[Offset; 3]>,
 }
 
-impl Session {
+impl FetchSession {
     /// Creates a session with the partitions of a full request.
     pub fn open(id: i32, fetch: &Fetch<'_>) -> Self {
         let mut session = Self {
@@ -232,7 +232,7 @@ mod tests {
 
     /// Reports `first` for partition 0 and an empty log for the others. Returns the partitions of
     /// the response.
-    fn respond(session: &mut Session, first: &Fetched) -> Vec<i32> {
+    fn respond(session: &mut FetchSession, first: &Fetched) -> Vec<i32> {
         let results = session.wanted().into_iter().map(|(key, partitions)| {
             let partitions = partitions.into_iter().map(|(index, _)| match index {
                 0 => (index, first.clone()),
@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn a_response_lists_only_changes_and_errors() {
-        let mut session = Session::open(ID, &request(0, &[("a", vec![0, 1])]));
+        let mut session = FetchSession::open(ID, &request(0, &[("a", vec![0, 1])]));
         let empty = Fetched::default();
         let grown = Fetched {
             high_watermark: 1,
@@ -265,7 +265,7 @@ mod tests {
     #[test]
     fn a_partition_that_returned_records_is_read_last() {
         let full = request(0, &[("a", vec![0, 1]), ("b", vec![2])]);
-        let mut session = Session::open(ID, &full);
+        let mut session = FetchSession::open(ID, &full);
         let records = Fetched {
             batches: vec![Bytes::from_static(b"batch")],
             ..Fetched::default()
@@ -279,7 +279,7 @@ mod tests {
     #[test]
     fn a_request_changes_adds_and_forgets_partitions() {
         let full = request(0, &[("a", vec![0, 1]), ("b", vec![2])]);
-        let mut session = Session::open(ID, &full);
+        let mut session = FetchSession::open(ID, &full);
         let mut change = request(1, &[("a", vec![1, 3]), ("c", vec![4])]);
         change.forgotten = vec![(key("b"), vec![2])];
 
@@ -293,7 +293,7 @@ mod tests {
 
     #[test]
     fn only_the_next_request_of_a_session_is_accepted() {
-        let mut session = Session::open(ID, &request(0, &[("a", vec![0])]));
+        let mut session = FetchSession::open(ID, &request(0, &[("a", vec![0])]));
         let other = Fetch {
             session_id: ID + 1,
             ..request(1, &[])
@@ -316,7 +316,7 @@ mod tests {
 
     #[test]
     fn the_epoch_wraps_around_to_one() {
-        let mut session = Session::open(ID, &request(0, &[("a", vec![0])]));
+        let mut session = FetchSession::open(ID, &request(0, &[("a", vec![0])]));
         session.epoch = i32::MAX;
 
         assert_eq!(session.advance(&request(i32::MAX, &[])), Ok(()));

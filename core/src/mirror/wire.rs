@@ -24,7 +24,7 @@ pub const ITEMS_MAX: usize = 1_000;
 pub const WAIT_MS_MAX: u64 = 10_000;
 
 /// The result for one item of a request. The other items do not depend on it.
-pub type Outcome<T> = Result<T, String>;
+pub type ItemResult<T> = Result<T, String>;
 
 /// The settings that a mirror takes from its source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -140,7 +140,7 @@ pub struct Report {
 pub struct ModesChanged {
     /// A version of the metadata that has the changes.
     pub at: At,
-    pub results: Vec<Outcome<()>>,
+    pub results: Vec<ItemResult<()>>,
 }
 
 /// The body of `POST /mirror/settle`.
@@ -171,7 +171,7 @@ pub struct UnfinishedRedrive {
     pub reason: String,
 }
 
-/// The body of `POST /mirror/export`. The response is a [`frame`] with one `Outcome<Exported>` and
+/// The body of `POST /mirror/export`. The response is a [`frame`] with one `ItemResult<Exported>` and
 /// its batches for each position.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -256,7 +256,7 @@ pub struct Extension {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Imported {
     /// The committed end of each log.
-    pub ends: Vec<Outcome<Offset>>,
+    pub ends: Vec<ItemResult<Offset>>,
 }
 
 /// The body of `POST /mirror/state`. The changes are applied in no particular order.

@@ -44,7 +44,7 @@ pub(super) struct Pass<'a> {
 
 /// The state of the brokers and of their volumes, as found by one reconciliation of the
 /// StatefulSet.
-pub(super) struct Outcome {
+pub(super) struct Scaled {
     /// The state of the brokers. It is `None` if this pass performed a scaling step, because the
     /// next pass follows immediately and reports the result of that step.
     pub(super) brokers: Option<Finding>,
@@ -52,7 +52,7 @@ pub(super) struct Outcome {
     pub(super) rollout: Option<Finding>,
 }
 
-impl Outcome {
+impl Scaled {
     const ACTED: Self = Self {
         brokers: None,
         volumes: None,
@@ -85,18 +85,18 @@ impl Pass<'_> {
         &self,
         live: Option<Value>,
         silent_since: &mut Option<Instant>,
-    ) -> anyhow::Result<Outcome> {
+    ) -> anyhow::Result<Scaled> {
         let Some(mut live) = live else {
             self.create().await?;
-            return Ok(Outcome::ACTED);
+            return Ok(Scaled::ACTED);
         };
         if !live["metadata"]["deletionTimestamp"].is_null() {
             let message = "Kubernetes is deleting the old StatefulSet";
-            return Ok(Outcome::stopped(Phase::Progressing, "Replacing", message));
+            return Ok(Scaled::stopped(Phase::Progressing, "Replacing", message));
         }
         if self.manifest.changes_persistence(&live) {
             let message = "persistence.enabled cannot change, because the brokers would start without their records";
-            return Ok(Outcome::stopped(
+            return Ok(Scaled::stopped(
                 Phase::Blocked,
                 "PersistenceChanged",
                 message,
@@ -113,7 +113,7 @@ impl Pass<'_> {
         // A new StatefulSet would not be held, so wait until the hold has ended.
         if self.manifest.changes_claims(&live) && !is_held(&live) {
             self.delete_without_pods(&live).await?;
-            return Ok(Outcome::ACTED);
+            return Ok(Scaled::ACTED);
         }
         let claims = self.claims().await?;
         let volumes = self.expand(&claims).await?;
@@ -138,7 +138,7 @@ impl Pass<'_> {
         if let Some(cluster) = &cluster
             && let Some(refusal) = self.identify(cluster, &seen, &claims).await?
         {
-            return Ok(Outcome {
+            return Ok(Scaled {
                 brokers: Some(refusal),
                 volumes: Some(volumes),
                 rollout: Some(rollout),
@@ -149,7 +149,7 @@ impl Pass<'_> {
         let brokers = self
             .perform(step, cluster.as_ref(), &mut live, replicas)
             .await?;
-        Ok(Outcome {
+        Ok(Scaled {
             brokers,
             volumes: Some(volumes),
             rollout: Some(rollout),

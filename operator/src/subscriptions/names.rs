@@ -2,7 +2,7 @@
 //! may use them. This module does no IO.
 
 use super::history::History;
-use super::status::{Group, Outcome};
+use super::status::{Group, QueueState};
 use crate::controller::objects::Key;
 use crate::crd::subscription::Subscription;
 use crate::owner::Owner;
@@ -43,7 +43,7 @@ pub(super) fn group_with(prefix: &str, object: &Subscription) -> Group {
 
 /// Returns an object's group. If the status already names a group, that group is kept even if the
 /// tenant's prefix has changed, because the consumers' progress is stored under that name.
-pub(super) fn group(object: &Subscription, tenancy: &Tenancy) -> Result<Group, Outcome> {
+pub(super) fn group(object: &Subscription, tenancy: &Tenancy) -> Result<Group, QueueState> {
     let namespace = Key::of(object).namespace;
     let with = |prefix: &str| group_with(prefix, object);
     let kept = object.status.as_ref().and_then(|status| {
@@ -56,14 +56,14 @@ pub(super) fn group(object: &Subscription, tenancy: &Tenancy) -> Result<Group, O
     });
     let group = match (tenancy.standing(&namespace), kept) {
         (Standing::Ignored, _) => {
-            return Err(Outcome::Refused(
+            return Err(QueueState::Refused(
                 NOT_A_TENANT,
                 tenancy::not_a_tenant(&namespace),
             ));
         }
         (_, Some(kept)) => kept,
         (Standing::Pending, None) => {
-            return Err(Outcome::Refused(
+            return Err(QueueState::Refused(
                 TENANT_NOT_READY,
                 tenancy::tenant_not_ready(&namespace),
             ));
@@ -76,7 +76,7 @@ pub(super) fn group(object: &Subscription, tenancy: &Tenancy) -> Result<Group, O
             "group {} has the prefix of another tenant: specify another group",
             group.name
         );
-        return Err(Outcome::Refused("GroupConflict", text));
+        return Err(QueueState::Refused("GroupConflict", text));
     }
     Ok(group)
 }
@@ -137,7 +137,7 @@ impl Known {
         &self,
         object: &Subscription,
         name: &str,
-    ) -> Result<&TopicDescription, Outcome> {
+    ) -> Result<&TopicDescription, QueueState> {
         let key = Key {
             namespace: Key::of(object).namespace,
             name: name.to_owned(),
@@ -148,12 +148,12 @@ impl Known {
                  `kubectl describe pst {name}`. Use the resource's name without a tenant's prefix, and topicNamespace for \
                  another tenant's"
             );
-            Outcome::Refused("TopicMissing", text)
+            QueueState::Refused("TopicMissing", text)
         })
     }
 
     /// Returns the topic that an object consumes.
-    pub(super) fn source(&self, object: &Subscription) -> Result<&TopicDescription, Outcome> {
+    pub(super) fn source(&self, object: &Subscription) -> Result<&TopicDescription, QueueState> {
         let namespace = Key::of(object).namespace;
         let name = &object.spec.topic;
         let Some(other) = other_namespace(object) else {
@@ -163,7 +163,7 @@ impl Known {
             let text = format!(
                 "only a tenant can set topicNamespace, and namespace {namespace} is not one"
             );
-            return Err(Outcome::Refused("NotGranted", text));
+            return Err(QueueState::Refused("NotGranted", text));
         }
         let topic = self.owned.get(&Key {
             namespace: other.to_owned(),
@@ -183,7 +183,7 @@ impl Known {
                 "namespace {other} has no Topic {name} that this namespace may read: it needs a Topic resource of that name, \
                  without the tenant's prefix, and a Grant with serviceAccounts [{namespace}/*] and allow [read]"
             );
-            Outcome::Refused("NotGranted", text)
+            QueueState::Refused("NotGranted", text)
         })
     }
 
@@ -227,10 +227,10 @@ mod tests {
     use crate::fixtures::{owner, subscription, tenancy, topic};
     use serde_json::{Value, json};
 
-    fn said<T>(result: Result<T, Outcome>, name: impl Fn(T) -> String) -> String {
+    fn said<T>(result: Result<T, QueueState>, name: impl Fn(T) -> String) -> String {
         match result {
             Ok(found) => name(found),
-            Err(Outcome::Refused(reason, _)) => reason.to_owned(),
+            Err(QueueState::Refused(reason, _)) => reason.to_owned(),
             Err(other) => panic!("{other:?}"),
         }
     }

@@ -4,7 +4,7 @@
 use super::earlier::Earlier;
 use super::names::{self, Known};
 use super::selected::{self, Selected};
-use super::status::{Group, Outcome, Progress};
+use super::status::{Group, Progress, QueueState};
 use crate::controller::objects::Key;
 use crate::crd::subscription::{Subscription, delay_ms};
 use crate::tenancy::Tenancy;
@@ -97,7 +97,7 @@ pub(super) fn plan(
     object: &Subscription,
     firsts: &Firsts,
     known: &Known,
-) -> Result<Wanted, Outcome> {
+) -> Result<Wanted, QueueState> {
     let spec = &object.spec;
     let group = names::group(object, &known.tenancy)?;
     if let Some(first) = firsts.before(object, &group, known) {
@@ -105,7 +105,7 @@ pub(super) fn plan(
             "the older Subscription {first} already configures {} on a topic that {} selects: delete one of the two, or specify another group",
             group.name, spec.topic
         );
-        return Err(Outcome::Refused("GroupConflict", text));
+        return Err(QueueState::Refused("GroupConflict", text));
     }
     let selected = Selected::of(object, known)?;
     let (topic, partitions) = match &selected {
@@ -151,7 +151,7 @@ pub(super) fn plan(
 }
 
 /// Returns the retention that an object sets for its dead-letter topic.
-fn dead_letter_retention_ms(object: &Subscription) -> Result<Option<u64>, Outcome> {
+fn dead_letter_retention_ms(object: &Subscription) -> Result<Option<u64>, QueueState> {
     let Some(text) = &object.spec.dead_letter_retention else {
         return Ok(None);
     };
@@ -167,15 +167,15 @@ fn dead_letter_retention_ms(object: &Subscription) -> Result<Option<u64>, Outcom
             "deadLetterRetention would change a dead-letter topic of namespace {other}: set \
              deadLetterTopic to a Topic of your own, and set the retention there"
         );
-        return Err(Outcome::Refused("NotGranted", text));
+        return Err(QueueState::Refused("NotGranted", text));
     }
     delay_ms("deadLetterRetention", text)
         .map(Some)
         .map_err(rejected)
 }
 
-fn rejected(text: String) -> Outcome {
-    Outcome::Refused("RejectedByBroker", text)
+fn rejected(text: String) -> QueueState {
+    QueueState::Refused("RejectedByBroker", text)
 }
 
 impl Wanted {
@@ -235,7 +235,7 @@ impl Wanted {
         group: Option<&GroupStatus>,
         work: WorkStatus,
         ends: Option<&TopicDescription>,
-    ) -> Outcome {
+    ) -> QueueState {
         let topic = &self.settings.topic;
         let polled = group
             .into_iter()
@@ -268,38 +268,38 @@ impl Wanted {
             skipped_dead_letters: work.skipped_dead_letters,
         };
         if is_polled {
-            Outcome::Polled(progress)
+            QueueState::Polled(progress)
         } else {
-            Outcome::Taking(progress)
+            QueueState::Taking(progress)
         }
     }
 }
 
 /// Converts the error of a failed broker request to the outcome that is reported in the
 /// `Subscription` object's status.
-pub(super) fn failed(error: &CallError) -> Outcome {
+pub(super) fn failed(error: &CallError) -> QueueState {
     // The message omits details such as the number of attempts, because every change of the message
     // would cause a status write.
     let away = "the brokers do not respond for this group: check `kubectl get pods`, and if they are running, the operator's log";
     let Some(problem) = error.problem() else {
-        return Outcome::Unknown("BrokersUnreachable", away.to_owned());
+        return QueueState::Unknown("BrokersUnreachable", away.to_owned());
     };
     match problem.code() {
         ProblemCode::TopicNotFound => {
             let text =
                 "the topic no longer exists on the brokers; wait until its Topic is ready again";
-            Outcome::Refused("TopicMissing", text.to_owned())
+            QueueState::Refused("TopicMissing", text.to_owned())
         }
         ProblemCode::TopicReadOnly => {
             let text = "the topic is a mirror or is frozen, and its queue differs from the spec: apply the same spec to the cluster that accepts writes";
-            Outcome::Refused("ReadOnly", text.to_owned())
+            QueueState::Refused("ReadOnly", text.to_owned())
         }
         // An older broker that does not know the request returns `MethodNotAllowed` or
         // `RouteNotFound`. A newer broker returns `Unsupported` while the cluster still has older
         // brokers.
         ProblemCode::MethodNotAllowed | ProblemCode::RouteNotFound | ProblemCode::Unsupported => {
             let text = "a broker of an older release does not support these settings: upgrade all brokers and wait ten minutes";
-            Outcome::Refused("OlderBroker", text.to_owned())
+            QueueState::Refused("OlderBroker", text.to_owned())
         }
         _ => rejected(error.to_string()),
     }

@@ -1,7 +1,7 @@
 //! A `Subscription` whose `spec.topic` is a pattern or a list of topics. This module does no IO.
 
 use super::names::{self, Known};
-use super::status::{Group, Outcome, Progress};
+use super::status::{Group, Progress, QueueState};
 use crate::controller::objects::Key;
 use crate::crd::subscription::Subscription;
 use crate::owner::Owner;
@@ -24,7 +24,7 @@ pub(super) struct Selected {
 
 impl Selected {
     /// Resolves an object's selector. Returns `None` if the object names one Topic.
-    pub(super) fn of(object: &Subscription, known: &Known) -> Result<Option<Self>, Outcome> {
+    pub(super) fn of(object: &Subscription, known: &Known) -> Result<Option<Self>, QueueState> {
         let text = &object.spec.topic;
         if !Selector::is_meant(text) {
             return Ok(None);
@@ -39,7 +39,7 @@ impl Selected {
         let items: Vec<String> = items.collect::<Result<_, _>>()?;
         let selector = items.join(",").parse::<Selector>();
         let selector = selector
-            .map_err(|error| Outcome::Refused("RejectedByBroker", format!("topic: {error}")))?;
+            .map_err(|error| QueueState::Refused("RejectedByBroker", format!("topic: {error}")))?;
 
         // The operator is an administrator, so the brokers would not stop it.
         let namespace = Key::of(object).namespace;
@@ -165,7 +165,7 @@ fn was_matched(items: &str, topic: &TopicDescription, known: &Known) -> bool {
 }
 
 /// Returns the brokers' name for a Topic, or a pattern that stays inside the object's tenant.
-fn resolve(object: &Subscription, known: &Known, item: &str) -> Result<String, Outcome> {
+fn resolve(object: &Subscription, known: &Known, item: &str) -> Result<String, QueueState> {
     if !item.contains('*') {
         return known.own_topic(object, item).map(|it| it.name.clone());
     }
@@ -192,6 +192,6 @@ pub(super) fn overlaps(object: &Subscription, topic: &str, known: &Known) -> boo
     both.is_some_and(|(own, other)| own.overlaps(&other))
 }
 
-fn not_granted(text: &str) -> Outcome {
-    Outcome::Refused("NotGranted", text.to_owned())
+fn not_granted(text: &str) -> QueueState {
+    QueueState::Refused("NotGranted", text.to_owned())
 }

@@ -28,7 +28,7 @@ const OBSERVATION_RENEWAL: Duration = Duration::from_secs(240);
 
 /// The outcome of one reconciliation pass over a `Subscription`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum QueueState {
     /// The settings are applied, and the group's workers can take records.
     Taking(Progress),
     /// The settings are applied, but the group's workers get no records, because other members
@@ -73,7 +73,7 @@ pub(super) struct Progress {
     pub(super) skipped_dead_letters: u64,
 }
 
-impl Outcome {
+impl QueueState {
     fn verdict(&self) -> (&'static str, &'static str, String) {
         match self {
             Self::Taking(at) => (
@@ -104,7 +104,7 @@ impl Outcome {
 /// Returns the status that the object should have.
 pub(super) fn status(
     object: &Subscription,
-    outcome: &Outcome,
+    outcome: &QueueState,
     now: Timestamp,
 ) -> SubscriptionStatus {
     let before = object.status.clone().unwrap_or_default();
@@ -117,7 +117,7 @@ pub(super) fn status(
     );
     let now = Time(whole_seconds(now));
     let known = match outcome {
-        Outcome::Taking(at) | Outcome::Polled(at) => SubscriptionStatus {
+        QueueState::Taking(at) | QueueState::Polled(at) => SubscriptionStatus {
             group: Some(at.group.name.clone()),
             group_prefix: Some(at.group.prefix.clone()).filter(|prefix| !prefix.is_empty()),
             topic_name: Some(at.topic.clone()),
@@ -138,14 +138,14 @@ pub(super) fn status(
         // An object is refused if, for example, its topic is gone or its group belongs to another
         // object. It then consumes nothing, so drop the counts. Keep the group's name, because the
         // brokers store the consumers' progress under that name.
-        Outcome::Refused(..) => SubscriptionStatus {
+        QueueState::Refused(..) => SubscriptionStatus {
             group: before.group.clone(),
             group_prefix: before.group_prefix.clone(),
             ..SubscriptionStatus::default()
         },
         // The group's current state is unknown, so keep the fields of the previous status. The
         // `Ready` condition shows that those fields are stale.
-        Outcome::Unknown(..) => before.clone(),
+        QueueState::Unknown(..) => before.clone(),
     };
     SubscriptionStatus {
         observed_generation: object.metadata.generation,
@@ -168,7 +168,7 @@ fn count(records: u64) -> i64 {
 /// must be less than `age_max` old.
 pub(super) fn still_holds(
     object: &Subscription,
-    outcome: &Outcome,
+    outcome: &QueueState,
     observed_ago: Option<Duration>,
     age_max: Duration,
 ) -> bool {
@@ -249,14 +249,14 @@ mod tests {
     #[test]
     fn ready_is_true_only_as_observed_and_what_was_seen_last_stays_beside_unknown() {
         let mut object = subscription("mailers", 0, &json!({"topic": "orders"}));
-        let seen = status(&object, &Outcome::Taking(progress()), at(10));
+        let seen = status(&object, &QueueState::Taking(progress()), at(10));
         assert_eq!(ready(&seen), ("True", "Ready", 10));
         assert_eq!(
             (seen.unfinished, seen.out, seen.retries),
             (Some(7), Some(2), Some(0))
         );
         object.status = Some(seen);
-        let again = status(&object, &Outcome::Taking(progress()), at(20));
+        let again = status(&object, &QueueState::Taking(progress()), at(20));
         assert_eq!(
             ready(&again),
             ("True", "Ready", 10),
@@ -264,7 +264,7 @@ mod tests {
         );
         let blind = status(
             &object,
-            &Outcome::Unknown("BrokersUnreachable", "look".to_owned()),
+            &QueueState::Unknown("BrokersUnreachable", "look".to_owned()),
             at(90),
         );
         assert_eq!(ready(&blind), ("Unknown", "BrokersUnreachable", 90));
@@ -274,7 +274,7 @@ mod tests {
         );
         let missing = status(
             &object,
-            &Outcome::Refused("TopicMissing", "make it".to_owned()),
+            &QueueState::Refused("TopicMissing", "make it".to_owned()),
             at(90),
         );
         assert_eq!(ready(&missing), ("False", "TopicMissing", 90));
@@ -284,7 +284,7 @@ mod tests {
             "there is nothing to count"
         );
         assert_eq!(
-            ready(&status(&object, &Outcome::Polled(progress()), at(90))).1,
+            ready(&status(&object, &QueueState::Polled(progress()), at(90))).1,
             "GroupPolls"
         );
     }
@@ -293,7 +293,7 @@ mod tests {
     fn a_blocked_queue_shows_why_and_stays_ready() {
         let object = subscription("mailers", 0, &json!({"topic": "orders"}));
         let blocked = json!({"cause": "open_jobs", "partition": 0, "message": "it is full"});
-        let outcome = Outcome::Taking(Progress {
+        let outcome = QueueState::Taking(Progress {
             blocked: Some(serde_json::from_value(blocked).unwrap()),
             ..progress()
         });
@@ -309,19 +309,19 @@ mod tests {
     #[test]
     fn a_status_holds_for_a_while_without_brokers_but_not_for_a_new_spec() {
         let mut object = subscription("mailers", 0, &json!({"topic": "orders"}));
-        let away = Outcome::Unknown("BrokersUnreachable", String::new());
-        let holds = |object: &Subscription, outcome: &Outcome, ago: Option<u32>| {
+        let away = QueueState::Unknown("BrokersUnreachable", String::new());
+        let holds = |object: &Subscription, outcome: &QueueState, ago: Option<u32>| {
             still_holds(object, outcome, ago.map(|ago| ago * SECOND), 60 * SECOND)
         };
         assert!(!holds(&object, &away, Some(1)), "nothing was said yet");
-        object.status = Some(status(&object, &Outcome::Taking(progress()), at(10)));
+        object.status = Some(status(&object, &QueueState::Taking(progress()), at(10)));
         assert!(holds(&object, &away, Some(59)) && !holds(&object, &away, Some(60)));
         assert!(
             !holds(&object, &away, None),
             "this operator has seen nothing"
         );
         assert!(
-            !holds(&object, &Outcome::Taking(progress()), Some(1)),
+            !holds(&object, &QueueState::Taking(progress()), Some(1)),
             "there is something new"
         );
         object.metadata.generation = Some(2);
@@ -331,8 +331,8 @@ mod tests {
     #[test]
     fn news_is_written_at_once_and_counts_now_and_then() {
         let object = subscription("mailers", 0, &json!({"topic": "orders"}));
-        let said = |outcome: &Outcome, second| status(&object, outcome, at(second));
-        let before = said(&Outcome::Taking(progress()), 10);
+        let said = |outcome: &QueueState, second| status(&object, outcome, at(second));
+        let before = said(&QueueState::Taking(progress()), 10);
         let due =
             |now: &SubscriptionStatus, ago: u32| is_due(Some(&before), now, Some(ago * SECOND));
         let mut later = SubscriptionStatus {
@@ -343,7 +343,7 @@ mod tests {
         assert!(!due(&later, 239) && due(&later, 240));
         later.out = Some(3);
         assert!(!due(&later, 14) && due(&later, 15));
-        assert!(due(&said(&Outcome::Polled(progress()), 10), 0));
+        assert!(due(&said(&QueueState::Polled(progress()), 10), 0));
         assert!(is_due(None, &before, None));
     }
 }

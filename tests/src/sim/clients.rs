@@ -2,7 +2,7 @@
 
 use super::checks::logs::Extended;
 use super::checks::{Broken, Checked, ensure};
-use pubsub_core::control::{Command, Outcome, Refusal, Ticket};
+use pubsub_core::control::{Command, CommittedChange, Refusal, Ticket};
 use pubsub_core::ids::{Offset, TopicId, TopicName, TopicPartition};
 use pubsub_core::invariants::Invariant;
 use pubsub_core::partition::{Acks, AppendError, Appended};
@@ -28,7 +28,7 @@ pub struct Admin {
     /// The request.
     pub command: Command,
     /// The response, once it has arrived.
-    pub outcome: Option<Result<Outcome, Refusal>>,
+    pub outcome: Option<Result<CommittedChange, Refusal>>,
 }
 
 /// A consumer that polls arbitrary replicas.

@@ -4,7 +4,7 @@
 use super::checks::{Checked, ensure};
 use super::network::{Body, Packet};
 use super::world::{Happening, World};
-use pubsub_core::control::{self, Event, Hard, Outcome, Refusal, Ticket};
+use pubsub_core::control::{self, CommittedChange, Event, Hard, Refusal, Ticket};
 use pubsub_core::ids::BrokerId;
 use pubsub_core::invariants::Invariant;
 use pubsub_core::partition;
@@ -241,7 +241,7 @@ impl World {
         }
     }
 
-    fn answered(&mut self, ticket: Ticket, result: Result<Outcome, Refusal>) -> Checked {
+    fn answered(&mut self, ticket: Ticket, result: Result<CommittedChange, Refusal>) -> Checked {
         let Some(admin) = self.clients.admins.get_mut(&ticket.0) else {
             return Ok(());
         };

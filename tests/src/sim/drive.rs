@@ -1,13 +1,12 @@
 //! Operations for scenario scripts, apart from fault injection: client traffic, state queries, and
 //! the check that the cluster recovers.
 
-use super::checks::logs;
-use super::checks::{Checked, ensure};
+use super::checks::{Checked, ensure, logs};
 use super::clients::{Admin, Clients, Publish};
 use super::network::Packet;
 use super::world::{Flow, Happening, Stop, World};
 use pubsub_core::control::image::{BrokerState, Image, PartitionEntry};
-use pubsub_core::control::{self, Command, Outcome, Refusal, Ticket};
+use pubsub_core::control::{self, Command, CommittedChange, Refusal, Ticket};
 use pubsub_core::ids::{BrokerId, TopicId, TopicName, TopicPartition};
 use pubsub_core::invariants::Invariant;
 use pubsub_core::partition::{self, Acks, AppendError, Appended, ReplicaView, Role};
@@ -287,7 +286,7 @@ impl World {
     }
 
     /// Returns the response to an admin request, if it has arrived.
-    pub fn admin_outcome(&self, ticket: Ticket) -> Option<&Result<Outcome, Refusal>> {
+    pub fn admin_outcome(&self, ticket: Ticket) -> Option<&Result<CommittedChange, Refusal>> {
         self.clients.admins.get(&ticket.0)?.outcome.as_ref()
     }
 

@@ -11,7 +11,7 @@ mod recovery;
 mod sweep;
 
 use anyhow::{Context, ensure};
-use pubsub_core::mirror::wire::{Exported, Outcome, unframe};
+use pubsub_core::mirror::wire::{Exported, ItemResult, unframe};
 use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::process::binary;
 use pubsub_tests::cluster::shared::alone;
@@ -326,7 +326,7 @@ async fn a_mirror_gets_a_followers_copy_of_a_batch_that_is_corrupt_at_the_leader
         let response = Http::new()
             .send("POST", &url, Content::json(body.to_string()))
             .await?;
-        let mut pages = unframe::<Outcome<Exported>>(response.body).context("no export")?;
+        let mut pages = unframe::<ItemResult<Exported>>(response.body).context("no export")?;
         let (head, batches) = pages.remove(0);
         anyhow::Ok((head.map_err(anyhow::Error::msg)?.next, batches))
     };

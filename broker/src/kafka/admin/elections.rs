@@ -9,7 +9,7 @@ use pubsub_core::control::image::PartitionEntry;
 use pubsub_core::ids::TopicPartition;
 use pubsub_core::kafka::Code;
 use pubsub_core::kafka::answers::OfTopic;
-use pubsub_core::kafka::cluster::{ElectLeaders, Election, Outcome};
+use pubsub_core::kafka::cluster::{CodedResult, ElectLeaders, Election};
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::peer::TopicChange;
 
@@ -21,7 +21,7 @@ impl Conversation {
             timeout_ms,
         } = ElectLeaders::read(request, v)?;
         let Some(election) = election else {
-            let invalid: Outcome = Err((Code::InvalidRequest, "unknown election type".into()));
+            let invalid: CodedResult = Err((Code::InvalidRequest, "unknown election type".into()));
             let all = with(topics.unwrap_or_default(), &invalid);
             return Ok(now(to, |to| {
                 ElectLeaders::respond(to, v, Code::InvalidRequest, &all)
@@ -71,7 +71,7 @@ fn elect<'a>(
     topic: &'a Topic,
     (partition, entry): (u32, &'a PartitionEntry),
     election: Election,
-) -> BoxFuture<'a, Outcome> {
+) -> BoxFuture<'a, CodedResult> {
     let (unclean, unavailable, why) = match election {
         Election::Preferred => (
             false,

@@ -5,7 +5,7 @@ use crate::kafka::{Begun, Conversation, deferred};
 use crate::service::concurrency::concurrently;
 use pubsub_core::control::Extras;
 use pubsub_core::kafka::Code;
-use pubsub_core::kafka::cluster::{CreatePartitions, NewPartitions, Outcome};
+use pubsub_core::kafka::cluster::{CodedResult, CreatePartitions, NewPartitions};
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::peer::{Change, TopicChange};
 use pubsub_core::wire::admin::TopicPatch;
@@ -37,7 +37,7 @@ impl Admin {
         name: &str,
         wanted: Option<NewPartitions>,
         validate_only: bool,
-    ) -> Outcome {
+    ) -> CodedResult {
         let repeated = || {
             (
                 Code::InvalidRequest,

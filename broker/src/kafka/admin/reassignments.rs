@@ -9,7 +9,7 @@ use pubsub_core::control::image::PartitionEntry;
 use pubsub_core::control::replicas_after_cancel;
 use pubsub_core::kafka::Code;
 use pubsub_core::kafka::answers::OfTopic;
-use pubsub_core::kafka::cluster::{self, AlterReassignments, Outcome};
+use pubsub_core::kafka::cluster::{self, AlterReassignments, CodedResult};
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::peer::TopicChange;
 use pubsub_core::wire::error::ProblemCode;
@@ -80,7 +80,7 @@ fn reassign<'a>(
     topic: &'a Topic,
     (partition, entry): (u32, &'a PartitionEntry),
     replicas: Option<Vec<i32>>,
-) -> BoxFuture<'a, Outcome> {
+) -> BoxFuture<'a, CodedResult> {
     let reassigned = async move {
         let replicas = match replicas {
             Some(replicas) => broker_ids(&replicas)?,

@@ -6,7 +6,7 @@ use crate::service::context::Context;
 use crate::service::fetch::session_pool::SessionMemory;
 use pubsub_core::access::Identity;
 use pubsub_core::kafka::Code;
-use pubsub_core::kafka::fetch_session::Session;
+use pubsub_core::kafka::fetch_session::FetchSession;
 use pubsub_core::kafka::requests::Fetch;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,7 +22,7 @@ pub(in crate::kafka) struct SessionSlot(Arc<Mutex<Option<Held>>>);
 
 /// A session with its owner and its memory.
 pub(super) struct Held {
-    pub(super) session: Session,
+    pub(super) session: FetchSession,
     owner: Option<Identity>,
     memory: SessionMemory,
 }
@@ -48,7 +48,7 @@ impl SessionSlot {
             return Ok(None);
         }
 
-        let session = Session::open(next_id(), fetch);
+        let session = FetchSession::open(next_id(), fetch);
         if session.is_empty() {
             return Ok(None);
         }

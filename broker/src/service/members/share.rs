@@ -8,7 +8,7 @@ use crate::service::dead_letters::require_destination;
 use crate::service::error::ServiceError;
 use crate::service::topics::Topic;
 use pubsub_core::feature::Feature;
-use pubsub_core::group::kafka::share::{Description, Operation, Outcome, Subscription};
+use pubsub_core::group::kafka::share::{Description, Operation, ShareReply, Subscription};
 use pubsub_core::group::kafka::{Assigned, Partitions, Profile};
 use pubsub_core::group::{GroupError, requests};
 use pubsub_core::ids::{ConsumerId, GroupId};
@@ -36,7 +36,7 @@ impl Service {
         }
 
         let operation = Operation::Heartbeat(profile, subscription);
-        let Outcome::Member(member) = self.change_share_member(&group, operation).await? else {
+        let ShareReply::Member(member) = self.change_share_member(&group, operation).await? else {
             return Err(GroupError::Unavailable.into());
         };
 
@@ -85,7 +85,7 @@ impl Service {
             return Err(GroupError::NotFound.into());
         }
         let request = requests::share_group(group, Operation::Describe);
-        let Outcome::Described(mut description) = ask(&self.broker, request).await? else {
+        let ShareReply::Described(mut description) = ask(&self.broker, request).await? else {
             return Err(GroupError::Unavailable.into());
         };
 
@@ -101,7 +101,7 @@ impl Service {
         &self,
         group: &GroupId,
         operation: Operation,
-    ) -> Result<Outcome, Refused> {
+    ) -> Result<ShareReply, Refused> {
         self.allow_share_groups().await.map_err(Refused::Topic)?;
         let request = requests::share_group(group.clone(), operation);
         Ok(ask(&self.broker, request).await?)

@@ -16,7 +16,9 @@ use pubsub_core::control::image::Image;
 use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
 use pubsub_core::limits::POLL_BYTES_MAX;
 use pubsub_core::mirror::Mode;
-use pubsub_core::mirror::wire::{Export, Exported, Outcome, Position, WAIT_MS_MAX, frame, unframe};
+use pubsub_core::mirror::wire::{
+    Export, Exported, ItemResult, Position, WAIT_MS_MAX, frame, unframe,
+};
 use pubsub_core::peer::FetchPartition;
 use pubsub_core::peer::request::{ExportMirror, ExportRecords};
 use pubsub_core::quota::Rate;
@@ -36,7 +38,7 @@ const FOLLOWER_WAIT: Duration = Duration::from_secs(2);
 static PROCESS_ID: LazyLock<u64> = LazyLock::new(|| uuid::Uuid::new_v4().as_u64_pair().0);
 
 /// One partition's offsets and batches.
-type Page = (Outcome<Exported>, Bytes);
+type Page = (ItemResult<Exported>, Bytes);
 
 /// Returns the encoded pages of the requested partitions, as soon as one has something to copy.
 /// Records, markers and gaps end the wait. A new log start alone is reported when the wait is over.

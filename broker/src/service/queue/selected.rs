@@ -11,7 +11,7 @@ use crate::service::patterns::refusal;
 use crate::service::topics::Topic;
 use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::group::selectors::{
-    Candidate, LeftOut, Operation, Outcome, TakeAny, WorkedAny, digest,
+    Candidate, LeftOut, Operation, SelectorReply, TakeAny, WorkedAny, digest,
 };
 use pubsub_core::group::work::{Take, WaitingFor, Worked};
 use pubsub_core::group::{Reader, requests};
@@ -171,11 +171,11 @@ impl TakingAny {
             }
 
             let outcome = self.ask(&resolved, lists_topics).await?;
-            lists_topics = !matches!(outcome, Outcome::Worked(_));
+            lists_topics = !matches!(outcome, SelectorReply::Worked(_));
             let reply = match outcome {
-                Outcome::Worked(reply) => reply,
-                Outcome::NeedsCandidates => continue,
-                Outcome::NewTopic => {
+                SelectorReply::Worked(reply) => reply,
+                SelectorReply::NeedsCandidates => continue,
+                SelectorReply::NewTopic => {
                     let until = Instant::now() + METADATA_WAIT;
                     self.service
                         .await_image_after(resolved.version, until)
@@ -202,7 +202,7 @@ impl TakingAny {
         ))
     }
 
-    async fn ask(&self, resolved: &Resolved, lists_topics: bool) -> ServiceResult<Outcome> {
+    async fn ask(&self, resolved: &Resolved, lists_topics: bool) -> ServiceResult<SelectorReply> {
         let wait_ms = next_wait_ms(&self.cx, self.deadline);
         let operation = Operation::Take(TakeAny {
             digest: resolved.digest,

@@ -13,7 +13,7 @@ use crate::service::error::{ServiceResult, unavailable};
 use crate::service::topics::Topic;
 use futures::future::{join_all, try_join_all};
 use pubsub_core::feature::Feature;
-use pubsub_core::group::kafka::share::{Operation, Outcome};
+use pubsub_core::group::kafka::share::{Operation, ShareReply};
 use pubsub_core::group::requests;
 use pubsub_core::ids::{GroupId, Offset, TopicId, TopicPartition};
 use pubsub_core::isolation::Isolation;
@@ -112,14 +112,14 @@ impl Service {
         Ok(view.end(isolation))
     }
 
-    /// Returns the fields of [`Outcome::Unstarted`].
+    /// Returns the fields of [`ShareReply::Unstarted`].
     async fn start_queues(
         &self,
         group: &GroupId,
         topics: Vec<(TopicId, Option<Vec<Offset>>)>,
     ) -> ServiceResult<(BTreeSet<TopicId>, Option<i64>)> {
         let request = requests::share_group(group.clone(), Operation::Start(topics));
-        let Outcome::Unstarted(unstarted, lookback_ms) =
+        let ShareReply::Unstarted(unstarted, lookback_ms) =
             self.group(request, coordinator_deadline()).await?
         else {
             return Err(no_result());

@@ -11,7 +11,7 @@ use futures::StreamExt;
 use pubsub_core::control::image::Image;
 use pubsub_core::group::redrive::{Intent, LedgerId};
 use pubsub_core::mirror::Mode;
-use pubsub_core::mirror::wire::{Outcome, UnfinishedRedrive};
+use pubsub_core::mirror::wire::{ItemResult, UnfinishedRedrive};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -58,7 +58,7 @@ async fn complete(
     image: &Image,
     ledger: &LedgerId,
     intent: &Intent,
-) -> Outcome<()> {
+) -> ItemResult<()> {
     let topic = Topic::of(image, intent.topic);
     let dead_letters = Topic::of(image, ledger.dead_letter_topic);
     let (Some(topic), Some(dead_letters)) = (topic, dead_letters) else {

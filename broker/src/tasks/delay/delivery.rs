@@ -7,7 +7,7 @@ use crate::cluster::delayed::Led;
 use crate::service::Service;
 use crate::service::delayed::read::read;
 use crate::service::topics::Topic;
-use pubsub_core::delay::Outcome;
+use pubsub_core::delay::DeliveryEnd;
 use pubsub_core::delay::delivery::batches;
 use pubsub_core::delay::records::{Claim, OFFSET_SPREAD, Stored, done};
 use pubsub_core::wire::error::ProblemCode;
@@ -32,11 +32,11 @@ pub(super) struct Delivery {
 }
 
 impl Delivery {
-    pub(super) async fn run(&self) -> Outcome {
+    pub(super) async fn run(&self) -> DeliveryEnd {
         match self.publish().await {
             Ok(stored) => {
                 self.log_done(stored).await;
-                Outcome::Done
+                DeliveryEnd::Done
             }
             Err(outcome) => outcome,
         }
@@ -44,7 +44,7 @@ impl Delivery {
 
     /// Publishes the delayed records to their target topic, and returns where they were stored.
     /// Returns `None` if they were dropped because the topic has been deleted.
-    async fn publish(&self) -> Result<Option<Stored>, Outcome> {
+    async fn publish(&self) -> Result<Option<Stored>, DeliveryEnd> {
         let Self {
             service,
             led,
@@ -52,18 +52,19 @@ impl Delivery {
             claim,
         } = self;
         let broker = service.cluster_layer();
-        let _admitted = match Topic::of(&*broker.image().ok_or(Outcome::Failed)?, claim.to.topic) {
-            Some(topic) => service.memory.admit_copy(&topic.entry.config).await,
-            None => None,
-        };
+        let _admitted =
+            match Topic::of(&*broker.image().ok_or(DeliveryEnd::Failed)?, claim.to.topic) {
+                Some(topic) => service.memory.admit_copy(&topic.entry.config).await,
+                None => None,
+            };
         let waiting = read(broker, led.0, &claim.offsets)
             .await
-            .ok_or(Outcome::Failed)?;
+            .ok_or(DeliveryEnd::Failed)?;
         let records: u64 = waiting
             .iter()
             .map(|waiting| u64::from(waiting.records.count()))
             .sum();
-        let image = broker.image().ok_or(Outcome::Failed)?;
+        let image = broker.image().ok_or(DeliveryEnd::Failed)?;
         let Some(topic) = Topic::of(&image, claim.to.topic) else {
             // This broker's image lacks the target topic. The topic was either deleted, or created
             // after this image. The latter is possible only if all the records were accepted under
@@ -72,7 +73,7 @@ impl Delivery {
                 .iter()
                 .all(|waiting| waiting.wait.known_at > image.at)
             {
-                return Err(Outcome::Failed);
+                return Err(DeliveryEnd::Failed);
             }
             broker.inner.metrics.delayed_dropped.inc_by(records);
             tracing::info!(topic = %claim.to.topic, records, "delayed records were dropped: their topic is deleted");
@@ -82,7 +83,7 @@ impl Delivery {
         // already have delivered these records. The target partition detects duplicates by their
         // producer id, but may have forgotten that id if the leader changed long ago.
         if term.is_cancelled() || !broker.leads(led.0, led.1).await {
-            return Err(Outcome::Failed);
+            return Err(DeliveryEnd::Failed);
         }
         let batches = batches(claim, &waiting);
         let mut offset = OFFSET_SPREAD;
@@ -94,7 +95,7 @@ impl Delivery {
                     error.code(),
                     ProblemCode::OutOfOrder | ProblemCode::DuplicateSequence | ProblemCode::ProducerFenced
                 );
-                if is_fenced { Outcome::Fenced } else { Outcome::Failed }
+                if is_fenced { DeliveryEnd::Fenced } else { DeliveryEnd::Failed }
             })?;
             if stays_together {
                 offset = appended.base_offset;

@@ -13,7 +13,7 @@ use pubsub_core::Mono;
 use pubsub_core::control::image::Image;
 use pubsub_core::delay::listing::Summary;
 use pubsub_core::delay::records::{Claim, Move, barrier, done, intents, moved};
-use pubsub_core::delay::{Action, Delays, Destination, Outcome};
+use pubsub_core::delay::{Action, Delays, DeliveryEnd, Destination};
 use pubsub_core::ids::{LeaderEpoch, Offset, TopicId, TopicPartition};
 use pubsub_core::limits::{DELAY_CANCEL_MAX, DELAY_DELIVERIES_MAX};
 use pubsub_core::partition::{Acks, AppendError, ReplicaView, Role};
@@ -72,8 +72,8 @@ struct Scheduler {
     /// Changes when corrupt records are discarded, which `delays` may still wait for.
     version: LogVersion,
     under_way: TaskTracker,
-    ended: mpsc::Receiver<(TopicPartition, Outcome)>,
-    to_self: mpsc::Sender<(TopicPartition, Outcome)>,
+    ended: mpsc::Receiver<(TopicPartition, DeliveryEnd)>,
+    to_self: mpsc::Sender<(TopicPartition, DeliveryEnd)>,
     /// The surveys in flight. `delays` limits their number.
     surveys: JoinSet<(TopicId, Option<Vec<Summary>>)>,
     term: CancellationToken,

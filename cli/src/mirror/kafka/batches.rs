@@ -6,7 +6,7 @@ use pubsub_core::ids::Offset;
 use pubsub_core::limits::{
     KEY_AND_HEADERS_BYTES_MAX, LARGE_BATCH_BYTES_MAX, LARGE_RECORD_BYTES_MAX,
 };
-use pubsub_core::mirror::wire::Outcome;
+use pubsub_core::mirror::wire::ItemResult;
 use pubsub_core::record::{Batch, KafkaBatchError, LoggedBatch};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -26,7 +26,7 @@ pub(super) struct Fetched {
 impl Fetched {
     /// Returns the page that starts at `from`. It ends before a batch that cannot be copied, and is
     /// an error if that batch comes first.
-    pub(super) fn page(self, from: Offset, now_ms: i64) -> Outcome<Page> {
+    pub(super) fn page(self, from: Offset, now_ms: i64) -> ItemResult<Page> {
         let mut aborts = Aborts::new(self.aborted);
         let mut batches = Vec::new();
         let mut next = from;
@@ -67,7 +67,7 @@ impl Fetched {
 }
 
 /// Returns the batch's records from offset `from` on, if there are any.
-fn copy(logged: &LoggedBatch<'_>, from: Offset, now_ms: i64) -> Outcome<Option<Batch>> {
+fn copy(logged: &LoggedBatch<'_>, from: Offset, now_ms: i64) -> ItemResult<Option<Batch>> {
     let (batch, sizes) = logged.copy(now_ms).map_err(explain)?;
     let batch = batch.suffix(from).map_err(|error| error.to_string())?;
 

@@ -7,7 +7,7 @@ use super::options::{Address, Options};
 use super::sasl;
 use crate::signals::say;
 use pubsub_core::kafka::Api;
-use pubsub_core::mirror::wire::Outcome;
+use pubsub_core::mirror::wire::ItemResult;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -138,7 +138,7 @@ impl Client {
     }
 
     /// Marks the layout as outdated if a partition failed, because its leader may have changed.
-    pub(super) fn note<T>(&self, outcomes: &[Outcome<T>]) {
+    pub(super) fn note<T>(&self, outcomes: &[ItemResult<T>]) {
         if outcomes.iter().any(Result::is_err) {
             self.is_outdated.set(true);
         }

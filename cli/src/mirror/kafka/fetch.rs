@@ -12,7 +12,7 @@ use futures::future::join_all;
 use pubsub_core::ids::{Offset, TopicName};
 use pubsub_core::kafka::codec::{Malformed, Reader, Writer};
 use pubsub_core::kafka::{Api, Code};
-use pubsub_core::mirror::wire::{Outcome, Position};
+use pubsub_core::mirror::wire::{ItemResult, Position};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use uuid::Uuid;
@@ -25,7 +25,7 @@ const BY_ID: i16 = 13;
 const WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// The result for a partition. `None` means that the offset is outside the log.
-type Found = Outcome<Option<Fetched>>;
+type Found = ItemResult<Option<Fetched>>;
 
 /// The index of a position, and the offset up to which no batch follows it.
 type Gap = (usize, Offset);
@@ -36,7 +36,7 @@ pub(super) async fn pages(
     bytes_max: usize,
     wait: Duration,
     is_compacted: &dyn Fn(&TopicName) -> bool,
-) -> Result<Vec<Outcome<Page>>, Error> {
+) -> Result<Vec<ItemResult<Page>>, Error> {
     // The first round does not wait, so that idle leaders do not slow down a backlog.
     let mut found = fetch(client, positions, bytes_max, Duration::ZERO).await?;
     let is_idle = |found: &Found| matches!(found, Ok(Some(fetched)) if fetched.records.is_empty());
@@ -63,7 +63,7 @@ pub(super) async fn pages(
     let now_ms = jiff::Timestamp::now().as_millisecond();
     // Kafka does not identify its processes, but no connection survives a restart.
     let term = Some(client.lost_connections());
-    let page = |(from, found): (Offset, Found)| -> Outcome<Page> {
+    let page = |(from, found): (Offset, Found)| -> ItemResult<Page> {
         let page = match found? {
             Some(fetched) => fetched.page(from, now_ms),
             None => empty_pages.next().expect("each such position has a result"),
@@ -128,7 +128,7 @@ fn confirms(found: &[Found], gaps: &[Gap]) -> bool {
 async fn pages_outside(
     client: &Client,
     positions: &[Position],
-) -> Result<Vec<Outcome<Page>>, Error> {
+) -> Result<Vec<ItemResult<Page>>, Error> {
     if positions.is_empty() {
         return Ok(Vec::new());
     }

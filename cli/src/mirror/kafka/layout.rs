@@ -3,7 +3,7 @@
 use super::error::{Error, check};
 use super::options::Address;
 use pubsub_core::kafka::codec::{Malformed, Reader, Writer};
-use pubsub_core::mirror::wire::{Outcome, Position};
+use pubsub_core::mirror::wire::{ItemResult, Position};
 use std::collections::BTreeMap;
 use uuid::Uuid;
 
@@ -26,7 +26,7 @@ pub(super) struct Topic {
 }
 
 /// The results in one broker's response, by topic and partition.
-pub(super) type Results<T> = BTreeMap<(String, u32), Outcome<T>>;
+pub(super) type Results<T> = BTreeMap<(String, u32), ItemResult<T>>;
 
 /// Writes a request for all topics, which creates none.
 pub(super) fn request(to: &mut Writer, version: i16) {
@@ -65,7 +65,7 @@ impl Layout {
     }
 
     /// Returns the leader of a position's partition.
-    pub(super) fn leader(&self, position: &Position) -> Outcome<&Address> {
+    pub(super) fn leader(&self, position: &Position) -> ItemResult<&Address> {
         let Some(topic) = self.topics.get(position.topic.as_str()) else {
             return Err("the topic does not exist in Kafka".to_owned());
         };
@@ -103,9 +103,9 @@ impl Layout {
         &self,
         positions: &[Position],
         responses: Vec<(Address, Result<Results<T>, Error>)>,
-    ) -> Vec<Outcome<T>> {
+    ) -> Vec<ItemResult<T>> {
         let mut responses = BTreeMap::from_iter(responses);
-        let result = |position: &Position| -> Outcome<T> {
+        let result = |position: &Position| -> ItemResult<T> {
             let key = (position.topic.to_string(), position.partition);
             let found = match responses.get_mut(self.leader(position)?) {
                 Some(Ok(results)) => results.remove(&key),

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use pubsub_core::ids::Offset;
 use pubsub_core::kafka::Api;
 use pubsub_core::kafka::codec::Writer;
-use pubsub_core::mirror::wire::{Outcome, Position};
+use pubsub_core::mirror::wire::{ItemResult, Position};
 
 #[derive(Clone, Copy)]
 pub(super) enum Bound {
@@ -22,11 +22,11 @@ pub(super) enum Bound {
 pub(super) async fn ends(
     client: &Client,
     positions: &[Position],
-) -> Result<Vec<Outcome<End>>, Error> {
+) -> Result<Vec<ItemResult<End>>, Error> {
     let watermarks = list(client, positions, Bound::HighWatermark).await?;
     let stable = list(client, positions, Bound::LastStable).await?;
 
-    let end = |(watermark, stable): (Outcome<Offset>, Outcome<Offset>)| -> Outcome<End> {
+    let end = |(watermark, stable): (ItemResult<Offset>, ItemResult<Offset>)| -> ItemResult<End> {
         let offset = watermark?;
         Ok(End {
             offset,
@@ -41,7 +41,7 @@ pub(super) async fn list(
     client: &Client,
     positions: &[Position],
     bound: Bound,
-) -> Result<Vec<Outcome<Offset>>, Error> {
+) -> Result<Vec<ItemResult<Offset>>, Error> {
     let layout = client.layout().await?;
     let requests = layout
         .by_leader(positions)
@@ -99,7 +99,7 @@ async fn request(
     Ok(results)
 }
 
-fn outcome(code: i16, offset: i64) -> Outcome<Offset> {
+fn outcome(code: i16, offset: i64) -> ItemResult<Offset> {
     check(code).map_err(|error| error.to_string())?;
     Offset::try_from(offset).map_err(|_| "Kafka returned no offset".to_owned())
 }

@@ -2,7 +2,7 @@
 //! the old leader's requests can still arrive later.
 
 use super::world::{TOPIC, World, filler, numbered, target};
-use crate::delay::Outcome;
+use crate::delay::DeliveryEnd;
 use crate::delay::records::{Schedule, Wait};
 use crate::ids::At;
 use crate::record::Batch;
@@ -67,7 +67,7 @@ impl History {
     fn time_out(&mut self, index: usize) {
         let mut late = self.world.flights[index].clone();
         if !late.unsent.is_empty() {
-            self.world.end_flight(index, Outcome::Failed);
+            self.world.end_flight(index, DeliveryEnd::Failed);
             late.is_orphan = true;
             self.world
                 .flights

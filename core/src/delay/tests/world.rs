@@ -5,7 +5,7 @@ use crate::Mono;
 use crate::delay::delivery::batches;
 use crate::delay::listing::Summary;
 use crate::delay::records::{Claim, Schedule, Wait, Waiting, built, done, intents, moved, wait};
-use crate::delay::{Action, Cancelled, Delays, Destination, Outcome};
+use crate::delay::{Action, Cancelled, Delays, DeliveryEnd, Destination};
 use crate::ids::{At, Offset, TopicId, TopicPartition};
 use crate::record::{Batch, BatchBuilder, Record, ValueKind};
 use crate::wire::admin::Partitioner;
@@ -207,16 +207,16 @@ impl World {
     pub(super) fn advance(&mut self, index: usize) {
         if let Some((partition, batch)) = self.flights[index].unsent.pop() {
             if !self.offer(partition, &batch) {
-                self.end_flight(index, Outcome::Fenced);
+                self.end_flight(index, DeliveryEnd::Fenced);
             }
         } else if std::mem::replace(&mut self.flights[index].is_logged, true) {
-            self.end_flight(index, Outcome::Done);
+            self.end_flight(index, DeliveryEnd::Done);
         } else {
             self.append(done(&self.flights[index].claim.offsets, None));
         }
     }
 
-    pub(super) fn end_flight(&mut self, index: usize, outcome: Outcome) {
+    pub(super) fn end_flight(&mut self, index: usize, outcome: DeliveryEnd) {
         let flight = self.flights.remove(index);
         if !flight.is_orphan {
             self.later.finish(self.now, flight.claim.to, outcome);
@@ -273,7 +273,7 @@ impl World {
             while let Some(flight) = self.flights.first() {
                 match takes(flight.claim.to.partition) {
                     true => self.advance(0),
-                    false => self.end_flight(0, Outcome::Failed),
+                    false => self.end_flight(0, DeliveryEnd::Failed),
                 }
             }
         }

@@ -108,7 +108,7 @@ impl Groups {
                     .map(|imported| match imported {
                         Ok(()) => GroupReply::Done,
                         Err(TooManyRanges) => GroupReply::Redrive {
-                            outcome: redrive::Outcome::TooManyRanges,
+                            outcome: redrive::RedriveReply::TooManyRanges,
                         },
                     })
             }
@@ -513,7 +513,7 @@ impl Groups {
         &mut self,
         id: LedgerId,
         operation: redrive::Operation,
-    ) -> Result<redrive::Outcome, GroupError> {
+    ) -> Result<redrive::RedriveReply, GroupError> {
         // Reject a redrive whose group or topics were just deleted. The deletion's cleanup has
         // already run, so nothing would ever remove this redrive's state from the coordinator's
         // log.
@@ -536,7 +536,7 @@ impl Groups {
 
         let dead_letter_queue = QueueId::new(&id.group, id.dead_letter_topic);
         let mut outcome = self.redrives.request(id, operation, &mut self.next);
-        if let redrive::Outcome::Excluded(excluded) = &mut outcome {
+        if let redrive::RedriveReply::Excluded(excluded) = &mut outcome {
             excluded.processed = self.work.processed(&dead_letter_queue);
         }
         Ok(outcome)
@@ -547,10 +547,10 @@ impl Groups {
         now: Mono,
         group: &GroupId,
         operation: kafka::Operation,
-    ) -> Result<kafka::Outcome, GroupError> {
-        use kafka::{Operation, Outcome};
+    ) -> Result<kafka::MemberReply, GroupError> {
+        use kafka::{MemberReply, Operation};
 
-        let done = |()| Outcome::Done;
+        let done = |()| MemberReply::Done;
         match operation {
             Operation::Join(join) => self.join_to_assign(now, group, join),
             Operation::AwaitJoin(id) => self.members.await_join(now, group, &id),
@@ -562,18 +562,18 @@ impl Groups {
                 .heartbeat(now, group, &id, generation)
                 .map(done),
             Operation::Leave(id) => self.members.remove(now, group, &id).map(done),
-            Operation::Subscription(id) => {
-                Ok(Outcome::Subscription(self.members.subscription(group, &id)))
-            }
+            Operation::Subscription(id) => Ok(MemberReply::Subscription(
+                self.members.subscription(group, &id),
+            )),
             Operation::ConsumerHeartbeat(heartbeat) => {
                 self.consumer_heartbeat(now, group, heartbeat)
             }
-            Operation::DeleteOffsets(partitions) => {
-                self.delete_offsets(group, &partitions).map(Outcome::InUse)
-            }
+            Operation::DeleteOffsets(partitions) => self
+                .delete_offsets(group, &partitions)
+                .map(MemberReply::InUse),
             Operation::ShareGroup(operation) => self
                 .share_request(now, group, operation)
-                .map(Outcome::ShareGroup),
+                .map(MemberReply::ShareGroup),
         }
     }
 
@@ -582,7 +582,7 @@ impl Groups {
         now: Mono,
         group: &GroupId,
         join: kafka::Join,
-    ) -> Result<kafka::Outcome, GroupError> {
+    ) -> Result<kafka::MemberReply, GroupError> {
         if self.members.is_coordinator_assigned(group) {
             return Err(GroupError::Polls);
         }
@@ -604,7 +604,7 @@ impl Groups {
         now: Mono,
         group: &GroupId,
         mut heartbeat: Heartbeat,
-    ) -> Result<kafka::Outcome, GroupError> {
+    ) -> Result<kafka::MemberReply, GroupError> {
         if self.members.is_client_assigned(group) {
             return Err(GroupError::ClientAssigned);
         }

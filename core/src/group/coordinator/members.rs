@@ -4,7 +4,7 @@
 use super::round::Round;
 use crate::Mono;
 use crate::group::kafka::{
-    Heartbeat, Join, Outcome, Share, Subscription, Summary, rebalance, split,
+    Heartbeat, Join, MemberReply, Share, Subscription, Summary, rebalance, split,
 };
 use crate::group::membership::{Joining, Membership};
 use crate::group::records::{self, Record};
@@ -327,7 +327,7 @@ impl Memberships {
         now: Mono,
         group: &GroupId,
         join: Join,
-    ) -> Result<Outcome, GroupError> {
+    ) -> Result<MemberReply, GroupError> {
         let rebalance = self.rebalances.entry(group.clone()).or_default();
         rebalance.join(now, join)
     }
@@ -337,7 +337,7 @@ impl Memberships {
         now: Mono,
         group: &GroupId,
         id: &ConsumerId,
-    ) -> Result<Outcome, GroupError> {
+    ) -> Result<MemberReply, GroupError> {
         self.rebalance_of(group, id)?.await_join(now, id)
     }
 
@@ -348,7 +348,7 @@ impl Memberships {
         id: &ConsumerId,
         generation: i32,
         shares: Vec<(ConsumerId, Share)>,
-    ) -> Result<Outcome, GroupError> {
+    ) -> Result<MemberReply, GroupError> {
         self.rebalance_of(group, id)?
             .sync(now, (id, generation), shares)
     }
@@ -408,7 +408,7 @@ impl Memberships {
         now: Mono,
         group: &GroupId,
         heartbeat: &Heartbeat,
-    ) -> Result<Outcome, GroupError> {
+    ) -> Result<MemberReply, GroupError> {
         let membership = self.groups.entry(group.clone()).or_default();
         membership.heartbeat(now, heartbeat, &mut self.epochs)
     }

@@ -8,7 +8,9 @@ use super::{Action, Groups};
 use crate::Mono;
 use crate::access::DEAD_LETTERS;
 use crate::control::Ticket;
-use crate::group::selectors::{Configure, LeftOut, Operation, Outcome, TakeAny, Target, is_listed};
+use crate::group::selectors::{
+    Configure, LeftOut, Operation, SelectorReply, TakeAny, Target, is_listed,
+};
 use crate::group::work::{Begin, DeadLetters, SettingsChange};
 use crate::group::{GroupError, GroupReply, Reader};
 use crate::ids::{GroupId, TopicId, TopicName};
@@ -56,7 +58,7 @@ impl Groups {
             }
         };
 
-        let is_write = matches!(outcome, Ok(Outcome::Configured(_)));
+        let is_write = matches!(outcome, Ok(SelectorReply::Configured(_)));
         let changes = is_write && self.next.records.len() > records_before;
         self.next.replies.push(HeldReply {
             ticket,
@@ -73,7 +75,7 @@ impl Groups {
         (group, selector): (&GroupId, &Selector),
         request: TakeAny,
         actions: &mut Vec<Action>,
-    ) -> Result<Option<Outcome>, GroupError> {
+    ) -> Result<Option<SelectorReply>, GroupError> {
         let id = (group.clone(), request.digest);
         if !self.work.has_place_for_worker(group) {
             return Err(GroupError::Unavailable);
@@ -82,7 +84,7 @@ impl Groups {
             self.work.add_selection(now, &id, selector, candidates);
         }
         if !self.work.has_selection(&id) {
-            return Ok(Some(Outcome::NeedsCandidates));
+            return Ok(Some(SelectorReply::NeedsCandidates));
         }
 
         let admitted = if self.work.needs_admission(now, &id) {
@@ -145,7 +147,7 @@ impl Groups {
         group: &GroupId,
         selector: &Selector,
         request: Configure,
-    ) -> Result<Outcome, GroupError> {
+    ) -> Result<SelectorReply, GroupError> {
         let Configure {
             change,
             mut targets,
@@ -161,7 +163,7 @@ impl Groups {
             .selectors
             .store(&reader, selector, matches, defaults, log)
         else {
-            return Ok(Outcome::TooManySelectors);
+            return Ok(SelectorReply::TooManySelectors);
         };
 
         let destinations = self.destinations(group, targets.iter().map(|target| &target.name));
@@ -203,7 +205,7 @@ impl Groups {
         self.work
             .configure_deleted(group, is_selected, &change, &mut self.next);
         self.work.reselect(group, &mut self.next);
-        Ok(Outcome::Configured(left_out))
+        Ok(SelectorReply::Configured(left_out))
     }
 
     /// Makes `latest` skip nothing in a topic whose records are all newer than an earlier `latest`
@@ -302,8 +304,8 @@ fn lacks_default_destination(name: &TopicName) -> bool {
     name.len() + DEAD_LETTERS.len() > TOPIC_NAME_BYTES_MAX && !name.ends_with(DEAD_LETTERS)
 }
 
-fn first_matches(stored: Option<Stored>) -> Outcome {
-    stored.map_or(Outcome::TooManySelectors, |it| {
-        Outcome::FirstMatches(it.first)
+fn first_matches(stored: Option<Stored>) -> SelectorReply {
+    stored.map_or(SelectorReply::TooManySelectors, |it| {
+        SelectorReply::FirstMatches(it.first)
     })
 }

@@ -5,7 +5,9 @@
 use super::round::Round;
 use crate::backup::{Progress, RedrivenLetters};
 use crate::group::records::{self, Record};
-use crate::group::redrive::{Change, Intent, Ledger, LedgerId, Operation, Outcome, TooManyRanges};
+use crate::group::redrive::{
+    Change, Intent, Ledger, LedgerId, Operation, RedriveReply, TooManyRanges,
+};
 use crate::ids::{GroupId, TopicId, TopicPartition};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -108,7 +110,7 @@ impl Ledgers {
         id: LedgerId,
         operation: Operation,
         next: &mut Round,
-    ) -> Outcome {
+    ) -> RedriveReply {
         let empty = Ledger::default();
         let ledger = self.0.get(&id).unwrap_or(&empty);
 
@@ -278,7 +280,7 @@ mod tests {
         let discard = Operation::Discard(vec![(3, 7), (3, 9)]);
         for operation in [Operation::Read(vec![]), begin(9), discard] {
             let outcome = coordinator().redrive(id(), operation).unwrap();
-            assert_ne!(outcome, Outcome::Unneeded);
+            assert_ne!(outcome, RedriveReply::Unneeded);
             let reply = GroupReply::Redrive { outcome };
             assert_eq!(
                 serde_json::from_str::<GroupReply>(&serde_json::to_string(&reply).unwrap())

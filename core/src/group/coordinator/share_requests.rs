@@ -3,7 +3,9 @@
 use super::Groups;
 use super::work::QueueId;
 use crate::Mono;
-use crate::group::kafka::share::{Operation, Outcome, all_topics, configuration, queue_settings};
+use crate::group::kafka::share::{
+    Operation, ShareReply, all_topics, configuration, queue_settings,
+};
 use crate::group::work::{Begin, SettingsChange};
 use crate::group::{GroupError, Reader};
 use crate::ids::{GroupId, Offset, TopicId};
@@ -15,7 +17,7 @@ impl Groups {
         now: Mono,
         group: &GroupId,
         operation: Operation,
-    ) -> Result<Outcome, GroupError> {
+    ) -> Result<ShareReply, GroupError> {
         let needs_share_group = !matches!(operation, Operation::Leave(_) | Operation::Describe);
         if needs_share_group && self.belongs_to_consumers(group) {
             return Err(GroupError::ConsumerGroup);
@@ -25,10 +27,10 @@ impl Groups {
             Operation::Heartbeat(profile, subscription) => self
                 .share_groups
                 .heartbeat(now, group, profile, subscription, &mut self.next.records)
-                .map(Outcome::Member),
+                .map(ShareReply::Member),
             Operation::Leave(id) => {
                 self.share_groups.leave(group, &id, &mut self.next.records);
-                Ok(Outcome::Done)
+                Ok(ShareReply::Done)
             }
             Operation::Start(topics) => {
                 self.share_groups.create(group, &mut self.next.records);
@@ -42,14 +44,14 @@ impl Groups {
                     Some(Begin::Lookback(lookback)) => Some(lookback.ms),
                     Some(Begin::Earliest | Begin::Ends(_)) | None => None,
                 };
-                Ok(Outcome::Unstarted(unstarted, lookback_ms))
+                Ok(ShareReply::Unstarted(unstarted, lookback_ms))
             }
             Operation::Configure(change) => self.configure_share_group(group, &change),
             Operation::DeleteQueues(topics) => self.delete_share_queues(group, &topics),
             Operation::Describe => {
                 let described = self.share_groups.describe(group);
                 described
-                    .map(Outcome::Described)
+                    .map(ShareReply::Described)
                     .ok_or(GroupError::NotFound)
             }
         }
@@ -110,7 +112,7 @@ impl Groups {
         &mut self,
         group: &GroupId,
         change: &SettingsChange,
-    ) -> Result<Outcome, GroupError> {
+    ) -> Result<ShareReply, GroupError> {
         let reader = Reader::Group(group.clone());
         let log = &mut self.next.records;
         let defaults = Some(change.clone());
@@ -125,14 +127,14 @@ impl Groups {
             self.work
                 .change_settings(&id, change.clone(), &mut self.next);
         }
-        Ok(Outcome::Done)
+        Ok(ShareReply::Done)
     }
 
     fn delete_share_queues(
         &mut self,
         group: &GroupId,
         topics: &BTreeSet<TopicId>,
-    ) -> Result<Outcome, GroupError> {
+    ) -> Result<ShareReply, GroupError> {
         if !self.exists(group) {
             return Err(GroupError::NotFound);
         }
@@ -146,6 +148,6 @@ impl Groups {
             .positions
             .forget(|reader, topic| reader.group() == Some(group) && topics.contains(&topic));
         self.next.records.extend(offsets);
-        Ok(Outcome::Done)
+        Ok(ShareReply::Done)
     }
 }

@@ -9,7 +9,8 @@ use crate::group::records::{self, Record};
 use crate::group::transactions::entry::{Entry, Progress};
 use crate::group::transactions::eviction::displaced_by;
 use crate::group::transactions::{
-    Description, Durations, Ending, Operation, Outcome, TransactionError, TransactionalId, WAIT_MS,
+    Description, Durations, Ending, Operation, TransactionError, TransactionReply, TransactionalId,
+    WAIT_MS,
 };
 use crate::group::{GroupError, GroupReply};
 use crate::record::transaction::Marker;
@@ -31,7 +32,7 @@ struct Call {
     operation: Operation,
     /// The response to send once the transaction's markers are written. `None` if the request could
     /// not be applied yet, and must be retried after the markers are written.
-    outcome: Option<Outcome>,
+    outcome: Option<TransactionReply>,
 }
 
 impl Call {
@@ -170,7 +171,7 @@ impl Transactions {
         let producer = entry.producer();
         self.entries.insert(id.clone(), entry);
         self.changed.insert(id.clone());
-        Ok(Progress::Done(Outcome::Producer(producer)))
+        Ok(Progress::Done(TransactionReply::Producer(producer)))
     }
 
     /// Returns the number of transactional ids.
@@ -243,7 +244,9 @@ impl Transactions {
 
         for call in self.parked.remove(id).unwrap_or_default() {
             let outcome = match &call.outcome {
-                Some(Outcome::Described(_)) => Outcome::Described(description.clone()),
+                Some(TransactionReply::Described(_)) => {
+                    TransactionReply::Described(description.clone())
+                }
                 Some(outcome) => outcome.clone(),
                 None => {
                     self.attempt(now, id, call, next);
@@ -360,7 +363,7 @@ fn ending(id: &TransactionalId, entry: &Entry) -> Option<Ending> {
     })
 }
 
-fn reply(outcome: Result<Outcome, TransactionError>) -> Result<GroupReply, GroupError> {
+fn reply(outcome: Result<TransactionReply, TransactionError>) -> Result<GroupReply, GroupError> {
     outcome
         .map(|outcome| GroupReply::Transaction { outcome })
         .map_err(|cause| GroupError::Transaction { cause })

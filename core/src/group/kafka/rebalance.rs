@@ -9,11 +9,11 @@
 //! which also renews its session. Timeouts are checked when the next request arrives.
 
 use super::{
-    Generation, Join, MemberDetails, Opaque, Outcome, Profile, Share, State, Summary, split,
+    Generation, Join, MemberDetails, MemberReply, Opaque, Profile, Share, State, Summary, split,
 };
 use crate::Mono;
 use crate::group::records::{self, Record};
-use crate::group::session::Session;
+use crate::group::session::MemberSession;
 use crate::group::{GroupError, GroupMember};
 use crate::ids::{ConsumerId, GroupId, TopicId};
 use crate::limits::{GROUP_RECORD_BYTES_MAX, GROUP_SESSION_MS_MAX, GROUP_SESSION_MS_MIN};
@@ -52,7 +52,7 @@ pub(in crate::group) struct Member {
     #[serde(skip)]
     is_unaware: bool,
     #[serde(skip)]
-    session: Session,
+    session: MemberSession,
     /// The size of the member's log record.
     #[serde(skip)]
     bytes: usize,
@@ -121,7 +121,7 @@ impl Group {
     /// unfinished rebalance.
     pub(in crate::group) fn begin(&mut self, now: Mono) {
         for member in self.members.values_mut() {
-            member.session = Session::inherited(now, member.session_ms);
+            member.session = MemberSession::inherited(now, member.session_ms);
         }
 
         if self.header.state != State::Stable {
@@ -143,7 +143,11 @@ impl Group {
         });
     }
 
-    pub(in crate::group) fn join(&mut self, now: Mono, join: Join) -> Result<Outcome, GroupError> {
+    pub(in crate::group) fn join(
+        &mut self,
+        now: Mono,
+        join: Join,
+    ) -> Result<MemberReply, GroupError> {
         let Join {
             profile,
             is_new,
@@ -181,7 +185,7 @@ impl Group {
             share,
             has_joined: false,
             is_unaware: false,
-            session: Session::new(now, session_ms),
+            session: MemberSession::new(now, session_ms),
             bytes: 0,
         };
         let member = member.measured()?;
@@ -222,7 +226,7 @@ impl Group {
         &mut self,
         now: Mono,
         id: &ConsumerId,
-    ) -> Result<Outcome, GroupError> {
+    ) -> Result<MemberReply, GroupError> {
         let has_leader = self.leader().is_some();
         let member = self.renew(now, id)?;
         member.has_joined |= !(member.is_unaware && has_leader);
@@ -231,7 +235,7 @@ impl Group {
         let is_over =
             std::mem::take(&mut member.is_unaware) || self.header.state != State::Preparing;
         let Some(leader) = self.leader().filter(|_| is_over) else {
-            return Ok(Outcome::Pending);
+            return Ok(MemberReply::Pending);
         };
         let Header {
             generation,
@@ -241,7 +245,7 @@ impl Group {
         } = &self.header;
         let members = self.members.values().filter(|_| leader.profile.id == *id);
         let input = |member: &Member| member.input(protocol).cloned().unwrap_or_default();
-        Ok(Outcome::Joined(Generation {
+        Ok(MemberReply::Joined(Generation {
             number: *generation,
             protocol: protocol.clone(),
             leader: leader.profile.id.clone(),
@@ -261,7 +265,7 @@ impl Group {
         now: Mono,
         (id, generation): (&ConsumerId, i32),
         shares: Vec<(ConsumerId, Share)>,
-    ) -> Result<Outcome, GroupError> {
+    ) -> Result<MemberReply, GroupError> {
         match self.heartbeat(now, (id, generation)) {
             // If the new assignment revokes partitions from the group leader, the leader rejoins
             // immediately. That can start the next rebalance before the other members have fetched
@@ -273,12 +277,12 @@ impl Group {
         let name = split(id).0;
         if self.header.state == State::Completing {
             if self.header.leader.as_ref() != Some(&name) {
-                return Ok(Outcome::Pending);
+                return Ok(MemberReply::Pending);
             }
             self.assign(shares.into_iter().collect())?;
         }
         let Header { kind, protocol, .. } = self.header.clone();
-        Ok(Outcome::Synced(
+        Ok(MemberReply::Synced(
             kind,
             protocol,
             self.members[&name].share.bytes.clone(),
@@ -362,7 +366,7 @@ impl Group {
 
     fn renew(&mut self, now: Mono, id: &ConsumerId) -> Result<&mut Member, GroupError> {
         let member = self.member(id)?;
-        member.session = Session::new(now, member.session_ms);
+        member.session = MemberSession::new(now, member.session_ms);
         Ok(member)
     }
 

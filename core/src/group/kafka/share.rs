@@ -34,7 +34,7 @@ pub enum Operation {
     Heartbeat(Profile, Option<Subscription>),
     Leave(ConsumerId),
     /// Creates the queues that have no settings yet. Each topic may have the start offsets of its
-    /// partitions, which are sent only after [`Outcome::Unstarted`] has listed it.
+    /// partitions, which are sent only after [`ShareReply::Unstarted`] has listed it.
     Start(Vec<(TopicId, Option<Vec<Offset>>)>),
     /// Changes the settings of all present and future queues of the group.
     Configure(Box<SettingsChange>),
@@ -46,7 +46,7 @@ pub enum Operation {
 /// The result of an [`Operation`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Outcome {
+pub enum ShareReply {
     /// The response to `Heartbeat`.
     Member(Member),
     /// The response to `Start`: the topics whose queues could not be created yet, and how many

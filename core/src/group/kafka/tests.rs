@@ -96,7 +96,7 @@ impl World {
         }
     }
 
-    fn send(&mut self, operation: Operation) -> Result<Outcome, GroupError> {
+    fn send(&mut self, operation: Operation) -> Result<MemberReply, GroupError> {
         match self.ask(GroupRequest::Kafka {
             group: group(),
             operation,
@@ -170,7 +170,7 @@ fn an_annotation_survives_a_failover_and_is_deleted_with_its_offset() {
     (0..2).for_each(|partition| world.commit(None, -1, (topic(1), partition)).unwrap());
     assert_eq!(
         world.send(Operation::DeleteOffsets([(topic(1), 0)].into())),
-        Ok(Outcome::InUse([].into()))
+        Ok(MemberReply::InUse([].into()))
     );
     world.fail_over();
     let GroupDescription {

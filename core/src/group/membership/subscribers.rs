@@ -8,7 +8,7 @@
 
 use super::{Joining, KafkaMember, Membership};
 use crate::Mono;
-use crate::group::kafka::{Assigned, Heartbeat, Outcome, Partitions, Subscription, UNIFORM};
+use crate::group::kafka::{Assigned, Heartbeat, MemberReply, Partitions, Subscription, UNIFORM};
 use crate::group::{GroupError, Held};
 use crate::ids::{ConsumerId, TopicId};
 use crate::limits::GROUP_RECORD_BYTES_MAX;
@@ -84,7 +84,7 @@ impl Membership {
         now: Mono,
         heartbeat: &Heartbeat,
         epochs: &mut u64,
-    ) -> Result<Outcome, GroupError> {
+    ) -> Result<MemberReply, GroupError> {
         let (name, mut subscriber) = self.identify(heartbeat)?;
         let mut profile = heartbeat.profile.clone();
         if let Some(known) = self
@@ -97,7 +97,7 @@ impl Membership {
         if profile.assignor.is_empty() {
             profile.assignor = UNIFORM.to_owned();
         }
-        let left = Outcome::Assigned(Assigned {
+        let left = MemberReply::Assigned(Assigned {
             epoch: heartbeat.epoch,
             partitions: None,
             is_waiting: false,
@@ -183,7 +183,7 @@ impl Membership {
         (name, subscriber): (&ConsumerId, &mut Subscriber),
         heartbeat: &Heartbeat,
         epochs: &mut u64,
-    ) -> Result<Outcome, GroupError> {
+    ) -> Result<MemberReply, GroupError> {
         let anew = heartbeat.epoch == 0;
         let profile = self.kafka[name].profile.clone();
         let wanted: BTreeMap<TopicId, u32> = heartbeat.topics.iter().copied().collect();
@@ -263,7 +263,7 @@ impl Membership {
     ///
     /// Every response includes the full assignment, because the previous response may have been
     /// lost between two brokers.
-    fn assigned(&self, now: Mono, name: &ConsumerId, subscriber: &mut Subscriber) -> Outcome {
+    fn assigned(&self, now: Mono, name: &ConsumerId, subscriber: &mut Subscriber) -> MemberReply {
         let told = subscriber
             .told
             .iter()
@@ -275,7 +275,7 @@ impl Membership {
             .unwrap_or(now + subscriber.rebalance_ms);
         subscriber.revoke_by = (assigned != told).then_some(deadline);
 
-        Outcome::Assigned(Assigned {
+        MemberReply::Assigned(Assigned {
             epoch: subscriber.epoch(),
             is_waiting: !target.is_subset(&assigned),
             partitions: Some(told),

@@ -207,7 +207,7 @@ fn a_group_that_does_not_fit_one_record_takes_no_more_members() {
                 instance: None,
                 session_ms: None,
                 spread: false,
-                session: Session::default(),
+                session: MemberSession::default(),
             },
         )
     };

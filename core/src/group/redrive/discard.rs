@@ -1,7 +1,7 @@
 //! The dead letters that a redrive leaves out unless they are selected: those that were discarded,
 //! and those that the group's workers have processed in the dead-letter topic.
 
-use super::{Change, Ledger, Marks, Outcome, TooManyRanges};
+use super::{Change, Ledger, Marks, RedriveReply, TooManyRanges};
 use crate::ids::Offset;
 use crate::limits::REDRIVE_EXCLUDED_RANGES_MAX;
 use serde::{Deserialize, Serialize};
@@ -57,7 +57,7 @@ pub struct Discards {
 impl Ledger {
     /// Discards those of the dead letters that no redrive has taken, or none if that needs too many
     /// ranges.
-    pub(super) fn discard(&self, letters: Vec<(u32, Offset)>) -> (Outcome, Option<Change>) {
+    pub(super) fn discard(&self, letters: Vec<(u32, Offset)>) -> (RedriveReply, Option<Change>) {
         let mut counts = Discards::default();
         let mut added: BTreeMap<u32, Vec<(Offset, Offset)>> = BTreeMap::new();
         for (partition, offset) in BTreeSet::from_iter(letters) {
@@ -81,8 +81,8 @@ impl Ledger {
             .into_iter()
             .map(|(at, ranges)| (at, Marks::of(ranges)));
         match self.add_discarded(added.collect()) {
-            Ok(change) => (Outcome::Discarded(counts), change),
-            Err(TooManyRanges) => (Outcome::TooManyRanges, None),
+            Ok(change) => (RedriveReply::Discarded(counts), change),
+            Err(TooManyRanges) => (RedriveReply::TooManyRanges, None),
         }
     }
 
@@ -122,17 +122,17 @@ impl Ledger {
         &self,
         partition: u32,
         offsets: &[Offset],
-    ) -> (Outcome, Option<Change>) {
+    ) -> (RedriveReply, Option<Change>) {
         let discarded = self.discarded_of(partition);
         let offsets = offsets.iter().filter(|offset| discarded.contains(**offset));
         let removed = Marks::of(offsets.map(|offset| (*offset, offset + 1)));
 
         let after = discarded.without(&removed).spans().len();
         if self.discarded_ranges() + after - discarded.spans().len() > REDRIVE_EXCLUDED_RANGES_MAX {
-            return (Outcome::TooManyRanges, None);
+            return (RedriveReply::TooManyRanges, None);
         }
         let change = (!removed.is_empty()).then_some(Change::Reinstate(partition, removed));
-        (Outcome::Reinstated, change)
+        (RedriveReply::Reinstated, change)
     }
 
     fn discarded_ranges(&self) -> usize {

@@ -27,7 +27,7 @@ fn plan(id: u128, ranges: Vec<(Offset, Offset)>, candidates: Vec<Candidate>) -> 
     })
 }
 
-fn run(ledger: &mut Ledger, operation: Operation) -> Outcome {
+fn run(ledger: &mut Ledger, operation: Operation) -> RedriveReply {
     let (outcome, change) = ledger.decide(operation);
     change.into_iter().for_each(|change| ledger.apply(change));
     outcome
@@ -35,7 +35,7 @@ fn run(ledger: &mut Ledger, operation: Operation) -> Outcome {
 
 fn open(ledger: &mut Ledger, operation: Operation) -> Intent {
     match run(ledger, operation) {
-        Outcome::Open(intent) => intent,
+        RedriveReply::Open(intent) => intent,
         other => panic!("no intent: {other:?}"),
     }
 }
@@ -81,7 +81,7 @@ proptest! {
         for (id, (broker, start, length, fails)) in (1..).zip(turns) {
             brokers[broker] = match brokers[broker].take().filter(|_| !fails) {
                 None => match run(&mut ledger, within(id, start, start + length)) {
-                    Outcome::Open(intent) => Some((intent, 0)),
+                    RedriveReply::Open(intent) => Some((intent, 0)),
                     _ => None,
                 },
                 Some((intent, done)) if done < intent.batches.len() => {
@@ -94,9 +94,9 @@ proptest! {
                 }
             };
         }
-        while let Outcome::Open(intent) = run(&mut ledger, within(1_000, 0, 60)) {
+        while let RedriveReply::Open(intent) = run(&mut ledger, within(1_000, 0, 60)) {
             intent.batches.iter().for_each(|batch| topic.append(intent.producer, batch));
-            prop_assert_eq!(run(&mut ledger, Operation::Finish(intent.id)), Outcome::Finished);
+            prop_assert_eq!(run(&mut ledger, Operation::Finish(intent.id)), RedriveReply::Finished);
         }
         let mut copied: Vec<u64> =
             topic.copies.iter().map(|(_, offset)| jobs[usize::try_from(*offset).unwrap()].unwrap()).collect();
@@ -186,10 +186,10 @@ fn a_full_ledger_fits_one_record_and_shrinks_by_merging_or_trimming() {
         );
         run(&mut ledger, Operation::Finish(intent.id));
     }
-    assert_eq!(run(&mut ledger, step(steps)), Outcome::TooManyRanges);
+    assert_eq!(run(&mut ledger, step(steps)), RedriveReply::TooManyRanges);
     assert_eq!(
         run(&mut ledger, plan(99, vec![(base, base + 20)], vec![])),
-        Outcome::Unneeded
+        RedriveReply::Unneeded
     );
     assert_eq!(ledger.marks[&0].spans()[0], (base, base + 21, 11));
     run(&mut ledger, Operation::Read(vec![base + 5_000]));
@@ -247,9 +247,9 @@ fn a_discarded_dead_letter_is_left_out_until_it_is_reinstated() {
         ..Discards::default()
     };
     let late = Operation::Discard(vec![(0, 1), (0, 2)]);
-    assert_eq!(run(&mut ledger, late), Outcome::Discarded(counts));
+    assert_eq!(run(&mut ledger, late), RedriveReply::Discarded(counts));
     run(&mut ledger, Operation::Finish(intent.id));
-    assert_eq!(run(&mut ledger, all(2)), Outcome::Unneeded);
+    assert_eq!(run(&mut ledger, all(2)), RedriveReply::Unneeded);
 
     run(&mut ledger, Operation::Reinstate(0, vec![1]));
     assert_eq!(open(&mut ledger, all(3)).batches[0].offsets, [1]);
@@ -263,7 +263,13 @@ fn discarded_ranges_are_bounded_and_freed_with_their_records() {
     run(&mut ledger, Operation::Discard(scattered));
 
     let one_more = Operation::Discard(vec![(1, 0)]);
-    assert_eq!(run(&mut ledger, one_more.clone()), Outcome::TooManyRanges);
+    assert_eq!(
+        run(&mut ledger, one_more.clone()),
+        RedriveReply::TooManyRanges
+    );
     run(&mut ledger, Operation::Read(vec![1]));
-    assert!(matches!(run(&mut ledger, one_more), Outcome::Discarded(_)));
+    assert!(matches!(
+        run(&mut ledger, one_more),
+        RedriveReply::Discarded(_)
+    ));
 }

@@ -2,8 +2,8 @@
 
 use super::TransactionError::{Fenced, InvalidState, TooLarge, UnknownProducer};
 use super::{
-    Description, GROUPS_MAX, Operation, Outcome, PARTITIONS_MAX, Participants, State,
-    TransactionError,
+    Description, GROUPS_MAX, Operation, PARTITIONS_MAX, Participants, State, TransactionError,
+    TransactionReply,
 };
 use crate::Mono;
 use crate::record::transaction::{Marker, ProducerEpoch, TransactionNumber};
@@ -20,10 +20,10 @@ const ID_MASK: u64 = u64::MAX >> 1;
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::group) enum Progress {
     /// The response can be sent now.
-    Done(Outcome),
+    Done(TransactionReply),
     /// The outcome is final. The response should wait until the transaction's markers are written,
     /// but can be sent earlier if that wait times out.
-    Decided(Outcome),
+    Decided(TransactionReply),
     /// The operation cannot proceed until the current transaction's commit or abort markers are
     /// written. It must then be applied again.
     Blocked,
@@ -172,7 +172,7 @@ impl Entry {
                 if self.state != State::Ongoing || !self.participants.has_all(participants) {
                     return Err(InvalidState);
                 }
-                Ok(Progress::Done(Outcome::Member(self.number)))
+                Ok(Progress::Done(TransactionReply::Member(self.number)))
             }
             Operation::End {
                 producer,
@@ -190,11 +190,13 @@ impl Entry {
                     self.check(producer, rules)?;
                 }
                 self.decide(FORCED_ABORT);
-                Ok(Progress::Decided(Outcome::Described(self.describe(now))))
+                Ok(Progress::Decided(TransactionReply::Described(
+                    self.describe(now),
+                )))
             }
-            Operation::Abort(_) | Operation::Describe => {
-                Ok(Progress::Done(Outcome::Described(self.describe(now))))
-            }
+            Operation::Abort(_) | Operation::Describe => Ok(Progress::Done(
+                TransactionReply::Described(self.describe(now)),
+            )),
         }
     }
 
@@ -275,7 +277,7 @@ impl Entry {
         self.timeout_ms = timeout_ms;
         self.is_changed = true;
         self.enter(now, State::Empty);
-        Ok(Progress::Done(Outcome::Producer(self.producer)))
+        Ok(Progress::Done(TransactionReply::Producer(self.producer)))
     }
 
     fn add(&mut self, now: Mono, added: &Participants) -> Result<Progress, TransactionError> {
@@ -311,7 +313,7 @@ impl Entry {
         self.participants
             .groups
             .extend(added.groups.iter().cloned());
-        Ok(Progress::Done(Outcome::Member(self.number)))
+        Ok(Progress::Done(TransactionReply::Member(self.number)))
     }
 
     fn end(
@@ -363,7 +365,7 @@ impl Entry {
             }
         }
 
-        let outcome = Outcome::Producer(self.producer);
+        let outcome = TransactionReply::Producer(self.producer);
         match self.marked {
             Some(_) => Ok(Progress::Decided(outcome)),
             None => Ok(Progress::Done(outcome)),

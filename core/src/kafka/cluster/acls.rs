@@ -7,7 +7,7 @@
 //! The principal type `User` is deliberately not used. MirrorMaker can copy these entries to a
 //! Kafka cluster, where `User` entries could grant permissions by accident.
 
-use super::{Outcome, outcomes};
+use super::{CodedResult, outcomes};
 use crate::access::{DEAD_LETTERS, GrantSpec, GrantSpecs, Permission};
 use crate::kafka::Code;
 use crate::kafka::codec::{Malformed, Reader, Writer};
@@ -217,7 +217,7 @@ fn permissions(grant: &GrantSpec) -> BTreeSet<(Resource, i8)> {
 
 /// Writes the DescribeAcls response, which contains either the selected entries or an error.
 pub fn respond(to: &mut Writer, acls: Result<Acls, (Code, Arc<str>)>) {
-    let (outcome, acls): (Outcome, Vec<_>) = match acls {
+    let (outcome, acls): (CodedResult, Vec<_>) = match acls {
         Ok(acls) => (Ok(()), acls.into_iter().collect()),
         Err(error) => (Err(error), Vec::new()),
     };

@@ -2,7 +2,7 @@
 //!
 //! SCRAM users belong to grants, and quotas to tenants, so these requests change nothing.
 
-use super::{Outcome, outcomes};
+use super::{CodedResult, outcomes};
 use crate::access::GrantSpecs;
 use crate::kafka::codec::{Malformed, Reader, Writer};
 use crate::kafka::{Code, repeats};
@@ -37,8 +37,8 @@ pub fn describe(to: &mut Writer, wanted: &[String], grants: &GrantSpecs, iterati
     };
 
     let mut write_outcome = outcomes();
-    let found: Outcome = Ok(());
-    let unknown: Outcome = Err((Code::ResourceNotFound, "no grant lists this user".into()));
+    let found: CodedResult = Ok(());
+    let unknown: CodedResult = Err((Code::ResourceNotFound, "no grant lists this user".into()));
     to.i32(0).i16(Code::None as i16).nullable_string(None);
     to.list(&names, |to, name| {
         let is_known = known.contains(*name);
@@ -86,7 +86,7 @@ pub fn read_altered<'a>(from: &mut Reader<'a>) -> Result<Vec<&'a str>, Malformed
 pub fn refuse_changes(to: &mut Writer, names: &[&str]) {
     let why =
         "SCRAM users belong to grants: use `pubsub grant set --scram-user`, or a Grant resource";
-    let refusal: Outcome = Err((Code::PolicyViolation, why.into()));
+    let refusal: CodedResult = Err((Code::PolicyViolation, why.into()));
 
     let mut write_outcome = outcomes();
     to.i32(0).list(names, |to, name| {

@@ -3,7 +3,7 @@ use super::*;
 use crate::fixtures::{subscription, topic};
 use pubsub_core::group::work::Settings;
 use pubsub_core::wire::error::Problem;
-use pubsub_core::wire::work::SelectorStatus;
+use pubsub_core::wire::work::{DeadLetterMode, SelectorStatus};
 use serde_json::{Value, json};
 
 /// Returns a view of the brokers in which `Topic` objects of namespace `n` own topics of two
@@ -39,9 +39,9 @@ fn wanted(spec: &Value) -> Wanted {
     .unwrap()
 }
 
-fn refused(planned: Result<Wanted, Outcome>) -> (&'static str, String) {
+fn refused(planned: Result<Wanted, QueueState>) -> (&'static str, String) {
     match planned {
-        Err(Outcome::Refused(reason, message)) => (reason, message),
+        Err(QueueState::Refused(reason, message)) => (reason, message),
         other => panic!("{other:?}"),
     }
 }
@@ -338,7 +338,7 @@ fn what_is_unfinished_is_known_for_all_partitions_or_not_said() {
             let group = group(std::slice::from_ref(&work), positions, &[]);
             let work = serde_json::from_value(work).unwrap();
             match plain.progress(Some(&group), work, ends) {
-                Outcome::Taking(at) => at.unfinished,
+                QueueState::Taking(at) => at.unfinished,
                 other => panic!("{other:?}"),
             }
         };
@@ -372,8 +372,8 @@ fn a_group_whose_members_read_the_topic_in_order_is_not_ready_for_workers() {
         let work = serde_json::from_value(working_on("shop.orders")).unwrap();
         plain.progress(Some(&group(&[], &[], polls)), work, None)
     };
-    assert!(matches!(outcome(&["shop.orders"]), Outcome::Polled(_)));
-    let Outcome::Taking(at) = outcome(&["other"]) else {
+    assert!(matches!(outcome(&["shop.orders"]), QueueState::Polled(_)));
+    let QueueState::Taking(at) = outcome(&["other"]) else {
         panic!("it reads something else")
     };
     assert_eq!((at.out, at.retries, at.waiting_workers), (2, 3, 1));
@@ -396,7 +396,7 @@ fn a_failure_says_what_to_do() {
         (ProblemCode::ValidationFailed, "RejectedByBroker"),
     ] {
         assert!(
-            matches!(refused(code), Outcome::Refused(found, _) if found == reason),
+            matches!(refused(code), QueueState::Refused(found, _) if found == reason),
             "{code:?}"
         );
     }
@@ -407,7 +407,7 @@ fn a_failure_says_what_to_do() {
     };
     assert!(matches!(
         failed(&error),
-        Outcome::Unknown("BrokersUnreachable", _)
+        QueueState::Unknown("BrokersUnreachable", _)
     ));
 }
 

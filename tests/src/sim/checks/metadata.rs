@@ -8,7 +8,7 @@
 
 use super::{Broken, Checked, ensure};
 use pubsub_core::control::image::{Image, ImageHash};
-use pubsub_core::control::{Hard, Outcome};
+use pubsub_core::control::{CommittedChange, Hard};
 use pubsub_core::ids::{At, BrokerId, ClusterId, ControllerEpoch, StorageId, TopicId, TopicName};
 use pubsub_core::invariants::Invariant;
 use pubsub_core::peer::messages::Message;
@@ -474,7 +474,12 @@ impl MetadataChecks {
     /// # Errors
     /// Fails if the change is missing from the acknowledged image or from a later committed image
     /// (M2). A change that was undone by another change may be missing.
-    pub fn acknowledged(&mut self, outcome: &Outcome, name: &TopicName, deletes: bool) -> Checked {
+    pub fn acknowledged(
+        &mut self,
+        outcome: &CommittedChange,
+        name: &TopicName,
+        deletes: bool,
+    ) -> Checked {
         let image = self
             .settled
             .get(&outcome.at.version)

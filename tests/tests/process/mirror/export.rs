@@ -1,7 +1,7 @@
 //! How long an export waits for records.
 
 use super::{create, one_broker, publish, request};
-use pubsub_core::mirror::wire::{Exported, Outcome, WAIT_MS_MAX, unframe};
+use pubsub_core::mirror::wire::{Exported, ItemResult, WAIT_MS_MAX, unframe};
 use pubsub_tests::cluster::Cluster;
 use serde_json::json;
 use std::time::{Duration, Instant};
@@ -16,7 +16,9 @@ async fn export(cluster: &Cluster, wait_ms: u64) -> (u64, bool) {
     let has_timed_out = started.elapsed() >= Duration::from_millis(wait_ms);
     assert_eq!(answer.status, 200, "{answer}");
 
-    let (head, _) = unframe::<Outcome<Exported>>(answer.body).unwrap().remove(0);
+    let (head, _) = unframe::<ItemResult<Exported>>(answer.body)
+        .unwrap()
+        .remove(0);
     (head.unwrap().next, has_timed_out)
 }
 

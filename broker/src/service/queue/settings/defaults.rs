@@ -12,7 +12,7 @@ use futures::future::try_join_all;
 use pubsub_core::access::{Action, What};
 use pubsub_core::describe;
 use pubsub_core::group::kafka::share::is_configuration;
-use pubsub_core::group::selectors::{Configure, Operation, Outcome, Target, is_listed};
+use pubsub_core::group::selectors::{Configure, Operation, SelectorReply, Target, is_listed};
 use pubsub_core::group::work::{DeadLetters, Settings, SettingsChange, WorkingOn};
 use pubsub_core::group::{GroupDescription, Reader, requests};
 use pubsub_core::ids::{GroupId, TopicId};
@@ -49,7 +49,7 @@ pub(super) async fn configure(
     let outcome = service
         .change_group(cx, "group.configure", group, configure)
         .await?;
-    let Outcome::Configured(left_out) = outcome else {
+    let SelectorReply::Configured(left_out) = outcome else {
         return Err(refusal(&outcome));
     };
 

@@ -13,7 +13,9 @@ use crate::service::topics::Topic;
 use futures::future::join_all;
 use pubsub_core::Mono;
 use pubsub_core::group::kafka::share::session::{self, Fetch, Refusal, Request};
-use pubsub_core::group::selectors::{Candidate, Operation, Outcome, TakeAny, WorkedAny, digest};
+use pubsub_core::group::selectors::{
+    Candidate, Operation, SelectorReply, TakeAny, WorkedAny, digest,
+};
 use pubsub_core::group::work::{Take, Verdicts, Worked};
 use pubsub_core::group::{Reader, requests};
 use pubsub_core::ids::{GroupId, TopicId, TopicPartition};
@@ -72,7 +74,7 @@ impl Served {
 
 /// Holds a connection's share session. The lock serves its requests in their order.
 #[derive(Clone, Default)]
-pub(crate) struct SessionSlot(Arc<Mutex<Option<Session>>>);
+pub(crate) struct SessionSlot(Arc<Mutex<Option<ShareConsumer>>>);
 
 impl SessionSlot {
     /// Serves a `ShareFetch` or `ShareAcknowledge` request. With `only_led`, records are acquired
@@ -105,14 +107,14 @@ impl SessionSlot {
 async fn exchange(
     service: &Service,
     cx: &Context,
-    slot: &mut Option<Session>,
+    slot: &mut Option<ShareConsumer>,
     request: &Request,
     only_led: bool,
 ) -> Result<Served, Failure> {
     cx.may_use_group(&request.group).map_err(Failure::Service)?;
     if request.opens_session().map_err(Failure::Session)? {
         *slot = None;
-        *slot = Some(Session::open(service, cx, request)?);
+        *slot = Some(ShareConsumer::open(service, cx, request)?);
     }
 
     let session = slot.as_mut().ok_or(Failure::Session(Refusal::NotFound))?;
@@ -139,17 +141,17 @@ async fn exchange(
     Ok(served)
 }
 
-struct Session {
+struct ShareConsumer {
     service: Service,
     group: GroupId,
-    state: session::Session,
+    state: session::ShareSession,
     /// The session's topics that are known to have a queue.
     started: BTreeSet<TopicId>,
     opened: Instant,
     memory: SessionMemory,
 }
 
-impl Drop for Session {
+impl Drop for ShareConsumer {
     fn drop(&mut self) {
         // Without a runtime the broker is stopping, and the locks expire instead.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
@@ -158,11 +160,11 @@ impl Drop for Session {
     }
 }
 
-impl Session {
+impl ShareConsumer {
     fn open(service: &Service, cx: &Context, request: &Request) -> Result<Self, Failure> {
         let group = GroupId::try_from(request.group.as_str())
             .map_err(|error| Failure::Service(invalid_name(&error, &["group"])))?;
-        let state = session::Session::new(request);
+        let state = session::ShareSession::new(request);
         let memory = service.reserve_fetch_session(cx, state.bytes(0));
         Ok(Self {
             service: service.clone(),
@@ -387,9 +389,9 @@ impl Session {
 
             let until = Instant::now() + Duration::from_millis(wait_ms) + COORDINATOR_WAIT;
             match self.service.group(request, until).await? {
-                Outcome::Worked(reply) => return Ok(reply),
-                Outcome::NeedsCandidates => {}
-                Outcome::NewTopic => break,
+                SelectorReply::Worked(reply) => return Ok(reply),
+                SelectorReply::NeedsCandidates => {}
+                SelectorReply::NewTopic => break,
                 other => return Err(refusal(&other)),
             }
         }

@@ -66,7 +66,7 @@ fn marker(offset: Offset, id: u64, commits: bool) -> Vec<u8> {
     placed.to_kafka().unwrap().to_vec()
 }
 
-fn page(log: &[Vec<u8>], aborted: &[(i64, Offset)], from: Offset) -> Outcome<Page> {
+fn page(log: &[Vec<u8>], aborted: &[(i64, Offset)], from: Offset) -> ItemResult<Page> {
     let fetched = Fetched {
         records: log.concat().into(),
         aborted: aborted.to_vec(),

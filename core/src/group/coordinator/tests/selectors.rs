@@ -5,8 +5,8 @@ mod share_groups;
 
 use super::*;
 use crate::group::selectors::{
-    Candidate, Configure, LeftOut, Operation, Outcome, SELECTORS_MAX, TakeAny, Target, WorkedAny,
-    digest,
+    Candidate, Configure, LeftOut, Operation, SELECTORS_MAX, SelectorReply, TakeAny, Target,
+    WorkedAny, digest,
 };
 use crate::group::work::{
     Begin, DeadLetters, Found, Peek, SettingsChange, Take, Verdicts, WaitingFor, WorkRequest,
@@ -81,7 +81,7 @@ impl Site {
         self.replies.remove(&ticket).unwrap()
     }
 
-    fn outcome(&mut self, selector: &str, operation: Operation) -> Outcome {
+    fn outcome(&mut self, selector: &str, operation: Operation) -> SelectorReply {
         match self.ask(request(selector, operation)) {
             Ok(GroupReply::Selector { outcome }) => outcome,
             other => panic!("{other:?}"),
@@ -151,7 +151,7 @@ impl Site {
     fn worked(&mut self, ticket: Ticket) -> Option<WorkedAny> {
         match self.replies.remove(&ticket)? {
             Ok(GroupReply::Selector {
-                outcome: Outcome::Worked(worked),
+                outcome: SelectorReply::Worked(worked),
             }) => Some(worked),
             other => panic!("{other:?}"),
         }
@@ -176,7 +176,12 @@ impl Site {
         job(&self.finish(ticket))
     }
 
-    fn configure(&mut self, selector: &str, topics: &[usize], change: SettingsChange) -> Outcome {
+    fn configure(
+        &mut self,
+        selector: &str,
+        topics: &[usize],
+        change: SettingsChange,
+    ) -> SelectorReply {
         let is_latest = matches!(change.begin, Some(Begin::Ends(_)));
         let target = |topic: &usize| Target {
             topic: id(*topic),
@@ -354,7 +359,7 @@ fn a_pattern_leaves_out_own_dead_letters_and_consumed_topics() {
 #[test]
 fn selectors_are_bounded_and_deleted_with_their_group() {
     let mut site = Site::default();
-    let first = |topic: usize| Outcome::FirstMatches([(id(topic), 1)].into());
+    let first = |topic: usize| SelectorReply::FirstMatches([(id(topic), 1)].into());
     let matches = |topic: usize| Operation::FirstMatches([(id(topic), 1)].into());
     for number in 0..SELECTORS_MAX {
         assert_eq!(site.outcome(&format!("{number}*"), matches(0)), first(0));
@@ -363,7 +368,10 @@ fn selectors_are_bounded_and_deleted_with_their_group() {
     assert_eq!(site.outcome("0*", matches(1)), first(0));
     let grown = Operation::FirstMatches([(id(0), 2)].into());
     assert_eq!(site.outcome("0*", grown), first(0));
-    assert_eq!(site.outcome("*", matches(1)), Outcome::TooManySelectors);
+    assert_eq!(
+        site.outcome("*", matches(1)),
+        SelectorReply::TooManySelectors
+    );
 
     site.ask(GroupRequest::Delete { group: group() }).unwrap();
     site.fail_over();

@@ -3,8 +3,8 @@ use crate::group::transactions::TransactionError::{
     Concurrent, Fenced, InvalidState, InvalidTimeout, TooLarge, UnknownId,
 };
 use crate::group::transactions::{
-    Durations, ID_EXPIRY_MS, IDS_MAX, InTransaction, Operation, Outcome, PARTITIONS_MAX,
-    Participants, State, TENANT_IDS_MAX, TIMEOUT_MS_MAX, TransactionError, WAIT_MS,
+    Durations, ID_EXPIRY_MS, IDS_MAX, InTransaction, Operation, PARTITIONS_MAX, Participants,
+    State, TENANT_IDS_MAX, TIMEOUT_MS_MAX, TransactionError, TransactionReply, WAIT_MS,
 };
 use crate::ids::TopicPartition;
 use crate::record::transaction::{ProducerEpoch, TransactionNumber};
@@ -12,7 +12,7 @@ use crate::record::transaction::{ProducerEpoch, TransactionNumber};
 const TIMEOUT_MS: u64 = 10_000;
 
 /// The response to a transaction request, or `None` while the request is still waiting.
-type Reply = Option<Result<Outcome, TransactionError>>;
+type Reply = Option<Result<TransactionReply, TransactionError>>;
 
 fn id() -> TransactionalId {
     TransactionalId::try_from("id").unwrap()
@@ -47,10 +47,10 @@ fn end(producer: ProducerEpoch, commits: bool, raises_epoch: bool) -> Operation 
 
 #[allow(clippy::unnecessary_wraps, reason = "it is compared with replies")]
 fn producer(number: u16) -> Reply {
-    Some(Ok(Outcome::Producer(epoch(number))))
+    Some(Ok(TransactionReply::Producer(epoch(number))))
 }
 
-fn outcome(result: Result<GroupReply, GroupError>) -> Result<Outcome, TransactionError> {
+fn outcome(result: Result<GroupReply, GroupError>) -> Result<TransactionReply, TransactionError> {
     match result {
         Ok(GroupReply::Transaction { outcome }) => Ok(outcome),
         Err(GroupError::Transaction { cause }) => Err(cause),
@@ -97,7 +97,7 @@ impl World {
 
     fn state(&mut self, now: Mono) -> State {
         match self.transact(now, Operation::Describe) {
-            Some(Ok(Outcome::Described(description))) => description.state,
+            Some(Ok(TransactionReply::Described(description))) => description.state,
             other => panic!("unexpected {other:?}"),
         }
     }
@@ -155,7 +155,7 @@ fn a_commit_is_answered_after_its_markers_and_can_be_repeated_in_both_versions()
             world.transact(3, Operation::Verify(epoch(next), partitions(1))),
             Some(Err(InvalidState))
         );
-        let second = Some(Ok(Outcome::Member(TransactionNumber(2))));
+        let second = Some(Ok(TransactionReply::Member(TransactionNumber(2))));
         assert_eq!(
             world.transact(4, Operation::Add(epoch(next), partitions(1))),
             second
@@ -316,7 +316,7 @@ fn requests_wait_for_markers_only_for_a_while() {
     );
     assert_eq!(
         world.write_markers(2 * WAIT_MS).1,
-        Some(Ok(Outcome::Member(TransactionNumber(2))))
+        Some(Ok(TransactionReply::Member(TransactionNumber(2))))
     );
 }
 
@@ -327,7 +327,10 @@ fn a_producer_whose_epochs_are_used_up_gets_a_new_id() {
         world.transact(0, init(None));
     }
     let last = epoch(32_766);
-    let next = Some(Ok(Outcome::Producer(ProducerEpoch { id: 43, epoch: 0 })));
+    let next = Some(Ok(TransactionReply::Producer(ProducerEpoch {
+        id: 43,
+        epoch: 0,
+    })));
     world
         .transact(0, Operation::Add(last, partitions(1)))
         .unwrap()

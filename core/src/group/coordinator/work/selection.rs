@@ -10,7 +10,7 @@ use crate::control::Ticket;
 use crate::control::image::Image;
 use crate::group::coordinator::Action;
 use crate::group::coordinator::round::Round;
-use crate::group::selectors::{Candidate, LeftOut, Outcome, WorkedAny};
+use crate::group::selectors::{Candidate, LeftOut, SelectorReply, WorkedAny};
 use crate::group::work::{Take, WaitingFor, Worked};
 use crate::group::{GroupError, GroupReply};
 use crate::ids::{GroupId, TopicId, TopicName};
@@ -75,7 +75,7 @@ impl Selection {
     }
 
     fn reply(&self, ticket: Ticket, topic: Option<TopicId>, worked: Worked, next: &mut Round) {
-        let outcome = Outcome::Worked(WorkedAny {
+        let outcome = SelectorReply::Worked(WorkedAny {
             topic,
             worked,
             left_out: self.admitted.left_out.clone(),
@@ -422,7 +422,7 @@ impl Work {
     /// Makes a group's workers send their topics again, because a change of settings can affect
     /// which topics are admitted.
     pub(in crate::group::coordinator) fn reselect(&mut self, group: &GroupId, next: &mut Round) {
-        self.drop_selections(|own, _| own == group, &Outcome::NeedsCandidates, next);
+        self.drop_selections(|own, _| own == group, &SelectorReply::NeedsCandidates, next);
     }
 
     /// Makes the workers of the queues that match `is_deleted` send their topics again.
@@ -435,7 +435,7 @@ impl Work {
             let mut topics = selection.admitted.ranks.keys();
             topics.any(|topic| is_deleted(&QueueId::new(group, *topic)))
         };
-        self.drop_selections(is_affected, &Outcome::NeedsCandidates, next);
+        self.drop_selections(is_affected, &SelectorReply::NeedsCandidates, next);
     }
 
     /// Ends the wait of the workers whose selector matches a topic that is new in `image`.
@@ -454,13 +454,13 @@ impl Work {
             new.iter()
                 .any(|name| selection.selector.rank(name.as_str()).is_some())
         };
-        self.drop_selections(is_affected, &Outcome::NewTopic, next);
+        self.drop_selections(is_affected, &SelectorReply::NewTopic, next);
     }
 
     fn drop_selections(
         &mut self,
         is_dropped: impl Fn(&GroupId, &Selection) -> bool,
-        outcome: &Outcome,
+        outcome: &SelectorReply,
         next: &mut Round,
     ) {
         let dropped: Vec<(SelectionId, Selection)> = self

@@ -100,7 +100,7 @@ impl Request {
 
 /// The state of one session.
 #[derive(Debug)]
-pub struct Session {
+pub struct ShareSession {
     group: String,
     member: String,
     /// The epoch of the next request.
@@ -117,7 +117,7 @@ struct Lock {
     until: Mono,
 }
 
-impl Session {
+impl ShareSession {
     /// Creates the session that `request` opens. [`Self::advance`] must follow.
     pub fn new(request: &Request) -> Self {
         Self {
@@ -331,8 +331,8 @@ mod tests {
     }
 
     /// Returns a session that holds `offsets` until the time 1,000.
-    fn holding(offsets: &[Offset]) -> Session {
-        let mut session = Session::new(&request(0));
+    fn holding(offsets: &[Offset]) -> ShareSession {
+        let mut session = ShareSession::new(&request(0));
         session.advance(0, &request(0)).unwrap();
         for offset in offsets {
             session.hold(0, AT.topic, receipt(*offset), 1_000);
@@ -340,7 +340,7 @@ mod tests {
         session
     }
 
-    fn translate(session: &Session, all: &[(i64, i64, Vec<u8>)]) -> Result<Verdicts, Refusal> {
+    fn translate(session: &ShareSession, all: &[(i64, i64, Vec<u8>)]) -> Result<Verdicts, Refusal> {
         let parse = |(first, last, types)| Acknowledgement { first, last, types };
         let all: Vec<_> = all.iter().cloned().map(parse).collect();
         let mut verdicts = Verdicts::default();

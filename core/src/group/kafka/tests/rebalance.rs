@@ -50,7 +50,7 @@ impl World {
 
     fn joined(&mut self, operation: Operation) -> Result<Option<Generation>, GroupError> {
         Ok(match self.send(operation)? {
-            Outcome::Joined(generation) => Some(generation),
+            MemberReply::Joined(generation) => Some(generation),
             _ => None,
         })
     }
@@ -66,7 +66,7 @@ impl World {
                 generation.number,
                 shares(generation),
             ))? {
-                Outcome::Synced(_, _, share) => Some(share),
+                MemberReply::Synced(_, _, share) => Some(share),
                 _ => None,
             },
         )
@@ -237,7 +237,10 @@ fn a_static_member_is_replaced_without_a_rebalance_and_its_old_process_is_fenced
         world.send(Operation::Leave(old)),
         Err(GroupError::TakenOver)
     );
-    assert_eq!(world.send(Operation::Leave(id("pod"))), Ok(Outcome::Done));
+    assert_eq!(
+        world.send(Operation::Leave(id("pod"))),
+        Ok(MemberReply::Done)
+    );
     assert_eq!(
         world.heartbeat(&other, generation),
         Err(GroupError::Rebalancing)

@@ -37,7 +37,7 @@ impl Client {
     fn beat(&mut self, world: &mut World) -> Result<(), GroupError> {
         let outcome = world.send(Operation::ConsumerHeartbeat(self.heartbeat.clone()));
         self.heartbeat.owned = outcome.is_err().then(|| self.reads.clone());
-        if let Outcome::Assigned(Assigned {
+        if let MemberReply::Assigned(Assigned {
             epoch, partitions, ..
         }) = outcome?
         {
@@ -140,7 +140,9 @@ fn a_member_without_topics_keeps_its_subscription_until_its_session_ends() {
     let stored = world.send(Operation::Subscription(id("a")));
     assert_eq!(
         stored,
-        Ok(Outcome::Subscription(client.heartbeat.subscription.clone()))
+        Ok(MemberReply::Subscription(
+            client.heartbeat.subscription.clone()
+        ))
     );
     assert!(world.describe().summary.unwrap().has_subscribers);
     world.now += SESSION_MS;

@@ -7,7 +7,7 @@ use crate::sim::world::World;
 use pubsub_core::Mono;
 use pubsub_core::delay::delivery::batches;
 use pubsub_core::delay::records::{Claim, Waiting, barrier, done, intents};
-use pubsub_core::delay::{Action, Delays, Destination, Outcome};
+use pubsub_core::delay::{Action, Delays, DeliveryEnd, Destination};
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicId, TopicPartition};
 use pubsub_core::partition::{AppendError, Role};
 use pubsub_core::record::Batch;
@@ -207,17 +207,17 @@ impl Delivery {
         world: &mut World,
         log: TopicPartition,
         history: &mut History,
-    ) -> Option<Outcome> {
+    ) -> Option<DeliveryEnd> {
         match world.append_result(self.call)? {
-            Ok(_) if self.is_published => return Some(Outcome::Done),
+            Ok(_) if self.is_published => return Some(DeliveryEnd::Done),
             Err(_) if self.is_published => {}
             Ok(appended) => history.duplicates += u64::from(appended.duplicate),
             Err(
                 AppendError::OutOfOrder { .. }
                 | AppendError::Duplicate
                 | AppendError::ProducerFenced { .. },
-            ) => return Some(Outcome::Fenced),
-            Err(_) => return Some(Outcome::Failed),
+            ) => return Some(DeliveryEnd::Fenced),
+            Err(_) => return Some(DeliveryEnd::Failed),
         }
 
         self.is_published = true;

@@ -3,7 +3,7 @@
 use super::*;
 use crate::group::kafka::{Profile, share};
 
-fn ask(site: &mut Site, operation: share::Operation) -> Result<share::Outcome, GroupError> {
+fn ask(site: &mut Site, operation: share::Operation) -> Result<share::ShareReply, GroupError> {
     let request = crate::group::requests::share_group(group(), operation);
     request.decoder.decode(site.ask(request.envelope))
 }
@@ -21,7 +21,7 @@ fn heartbeat(site: &mut Site, id: &str, topic: Option<&str>) -> Result<Vec<Strin
         ..share::Subscription::default()
     });
     match ask(site, share::Operation::Heartbeat(profile, subscription))? {
-        share::Outcome::Member(member) => Ok(member.subscription.names.into_iter().collect()),
+        share::ShareReply::Member(member) => Ok(member.subscription.names.into_iter().collect()),
         other => panic!("{other:?}"),
     }
 }
