@@ -24,7 +24,7 @@ use crate::auth::{Access, Principal};
 use crate::net::connection::Connection;
 use crate::service::Service;
 use crate::service::context::{Context, Routing};
-use crate::service::memory::Memory;
+use crate::service::limits::memory::Memory;
 use axum::body::Body;
 use axum::extract::{MatchedPath, Request, State};
 use axum::middleware::{Next, from_fn_with_state};

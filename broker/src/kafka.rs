@@ -25,7 +25,7 @@ use crate::net::tls::{Encryption, Socket};
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::ServiceError;
-use crate::service::memory::{Pieces, RequestLease};
+use crate::service::limits::memory::{Pieces, RequestLease};
 use crate::service::queue::share::session::SessionSlot;
 use bytes::BytesMut;
 use frames::{FrameError, Frames};

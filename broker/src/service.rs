@@ -1,63 +1,31 @@
 //! The broker's operations, independent of the protocol. Each validates, authorizes, routes and
 //! executes a typed request.
 
+pub(crate) mod access;
 pub(crate) mod admin;
-pub(crate) mod authorization;
 pub(crate) mod backup;
-pub(crate) mod caller;
-pub(crate) mod concurrency;
-pub(crate) mod console;
 pub(crate) mod context;
-pub(crate) mod coordinator;
-pub(crate) mod dead_letters;
-mod dedup;
 pub(crate) mod delayed;
-pub(crate) mod describe;
-mod end_users;
 pub(crate) mod error;
-pub(crate) mod events;
-pub(crate) mod fetch;
-mod grants;
 pub(crate) mod groups;
-mod holdings;
-mod levels;
-pub(crate) mod lookup;
-pub(crate) mod members;
-pub(crate) mod memory;
+pub(crate) mod limits;
 pub(crate) mod mirror;
 pub(crate) mod monitoring;
-pub(crate) mod offsets;
-pub(crate) mod page;
-mod patterns;
-pub(crate) mod peer_handlers;
-pub(crate) mod poll;
 pub(crate) mod publish;
-mod purge;
 pub(crate) mod queue;
-mod quotas;
-pub(crate) mod reader;
-mod rebalance;
-mod recovery;
-pub(crate) mod redrive;
-mod retention;
-mod router;
-mod scan;
-mod selection;
-pub(crate) mod stream;
-pub(crate) mod tails;
-mod tenant_ids;
-mod tenants;
+pub(crate) mod read;
+pub(crate) mod router;
 pub(crate) mod topics;
 pub(crate) mod transactions;
 
 use crate::auth::Access;
 use crate::cluster::broker::Broker;
 use crate::cluster::groups::members::Members;
-use memory::Memory;
-use page::Pages;
+use limits::memory::Memory;
 use pubsub_core::control::image::Image;
 use pubsub_core::feature::Feature;
 use pubsub_core::ids::{BrokerId, ClusterId};
+use read::page::Pages;
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -81,19 +49,19 @@ pub(crate) struct ServiceState {
     turns: AtomicU32,
     /// A cache of record batches that readers have only partly consumed.
     pages: Pages,
-    tails: tails::Tails,
-    matches: selection::Matches,
+    tails: read::tails::Tails,
+    matches: read::selection::Matches,
     pub(crate) memory: Memory,
-    fetch_sessions: fetch::session_pool::SessionPool,
-    quotas: quotas::Quotas,
+    fetch_sessions: read::fetch::session_pool::SessionPool,
+    quotas: limits::quotas::Quotas,
     /// How much each end user has scanned.
-    scans: end_users::scans::Scans,
+    scans: access::end_users::scans::Scans,
     /// Until when a request for an end user's token waits for [`Feature::EncryptedIssuers`].
     issuers_wait_until: OnceLock<Instant>,
     /// The pages of progress that running backups have not requested yet.
     progress_pages: backup::progress::KeptPages,
     /// Summarizes this broker's groups for the console.
-    group_reporter: console::reporter::Reporter<console::groups::Reports>,
+    group_reporter: monitoring::console::reporter::Reporter<monitoring::console::groups::Reports>,
 }
 
 impl Deref for Service {
@@ -108,7 +76,7 @@ impl Service {
     pub(crate) fn new(broker: Broker, access: Access) -> Self {
         let id = broker.id();
         let members = Members::spawn(broker.clone());
-        let group_reporter = console::groups::spawn_reporter(broker.clone());
+        let group_reporter = monitoring::console::groups::spawn_reporter(broker.clone());
         let memory = Memory::with_tenants(
             broker.inner.metrics.stalled_connections_closed.clone(),
             broker.inner.control.images.clone(),
@@ -120,11 +88,11 @@ impl Service {
             members,
             turns: AtomicU32::new(0),
             pages: Pages::default(),
-            tails: tails::Tails::default(),
-            matches: selection::Matches::default(),
-            fetch_sessions: fetch::session_pool::SessionPool::new(),
-            quotas: quotas::Quotas::default(),
-            scans: end_users::scans::Scans::default(),
+            tails: read::tails::Tails::default(),
+            matches: read::selection::Matches::default(),
+            fetch_sessions: read::fetch::session_pool::SessionPool::new(),
+            quotas: limits::quotas::Quotas::default(),
+            scans: access::end_users::scans::Scans::default(),
             issuers_wait_until: OnceLock::new(),
             progress_pages: backup::progress::KeptPages::default(),
             group_reporter,

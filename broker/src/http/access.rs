@@ -8,7 +8,7 @@ use crate::auth::{Access, Principal, Via};
 use crate::http::route::Matched;
 use crate::http::serve::call::header_text;
 use crate::http::serve::query::{Query, decode};
-use crate::service::authorization::Requires;
+use crate::service::access::authorization::Requires;
 use crate::service::context::Context;
 use crate::service::error::ServiceError;
 use axum::extract::Request;

@@ -127,7 +127,7 @@ impl Admin {
         let cx = &self.whole.cx;
         Ok((
             applied.at,
-            crate::service::describe::describe(&self.app, cx, &image, applied.topic, entry),
+            crate::service::admin::describe::describe(&self.app, cx, &image, applied.topic, entry),
         ))
     }
 }

@@ -7,7 +7,7 @@ use crate::http::serve::json::read_value;
 use crate::http::serve::{App, Call, Segments, Whole};
 use crate::service::error::ServiceResult;
 use crate::service::groups;
-use crate::service::poll::members;
+use crate::service::read::poll::members;
 use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};

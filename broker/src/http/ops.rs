@@ -4,7 +4,7 @@ use crate::http::admin::overview::Health;
 use crate::http::serve::call::{accepts, header_text};
 use crate::http::serve::{App, Call};
 use crate::net::expiry::Expiry;
-use crate::service::describe::followers;
+use crate::service::admin::describe::followers;
 use crate::service::error::ServiceResult;
 use crate::service::mirror;
 use axum::Json;

@@ -5,8 +5,8 @@ use crate::http::serve::leased::leased;
 use crate::http::serve::{App, Call, Segments};
 use crate::service::error::ServiceResult;
 use crate::service::groups::group_id;
-use crate::service::redrive::discard::discard;
-use crate::service::redrive::list::{Entry, ListRequest, Listing, list};
+use crate::service::queue::redrive::discard::discard;
+use crate::service::queue::redrive::list::{Entry, ListRequest, Listing, list};
 use axum::Json;
 use axum::extract::State;
 use axum::response::Response;
@@ -88,7 +88,7 @@ pub(crate) async fn redrive(
 ) -> ServiceResult<Json<Redriven>> {
     let group = group_id(group)?;
     let whole = call.body().await?;
-    crate::service::redrive::redrive(&app, &whole.cx, group, whole.json()?)
+    crate::service::queue::redrive::redrive(&app, &whole.cx, group, whole.json()?)
         .await
         .map(Json)
 }

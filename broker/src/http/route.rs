@@ -2,7 +2,7 @@
 //! document read. Each handler's annotation supplies its method and path.
 
 use super::serve::App;
-use crate::service::authorization::Requires;
+use crate::service::access::authorization::Requires;
 use axum::handler::Handler;
 use axum::routing::{MethodRouter, any, get, post};
 use http::Method;
@@ -16,7 +16,7 @@ macro_rules! route {
     ($($($handler:ident)::+ => $requires:ident),+ $(,)?) => {
         $crate::http::route::Route::described(vec![$((
             utoipa_axum::routes!($($handler)::+),
-            $crate::service::authorization::Requires::$requires,
+            $crate::service::access::authorization::Requires::$requires,
         )),+])
     };
 }

@@ -7,7 +7,7 @@ use super::route::{Route, route};
 use super::{
     access, admin, backup, delayed, groups, mirror, ops, publish, read, redrive, tokens, work,
 };
-use crate::service::authorization::Requires;
+use crate::service::access::authorization::Requires;
 
 /// Returns every route of the API, except the routes that serve its documentation.
 pub(super) fn all() -> Vec<Route> {

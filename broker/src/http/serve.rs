@@ -16,7 +16,7 @@ pub(crate) mod slots;
 pub(crate) mod sse;
 
 use crate::service::Service;
-use crate::service::memory::Memory;
+use crate::service::limits::memory::Memory;
 use axum::extract::FromRef;
 pub(crate) use call::{Call, Segments, Whole};
 use pubsub_core::limits::EVENT_STREAMS_MAX;

@@ -9,7 +9,7 @@ use crate::http::route::Route;
 use crate::http::serve::App;
 use crate::http::serve::call::accepts;
 use crate::http::serve::error::no_route;
-use crate::service::authorization::Requires;
+use crate::service::access::authorization::Requires;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};

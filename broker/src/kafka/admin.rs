@@ -8,9 +8,9 @@ mod records;
 
 use super::{Begun, Conversation, millis, now};
 use crate::service::Service;
-use crate::service::concurrency::concurrently;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::router::concurrency::concurrently;
 use crate::service::topics::Topic;
 use futures::future::BoxFuture;
 use pubsub_core::control::image::{Image, PartitionEntry};

@@ -1,7 +1,7 @@
 //! Reading requests from a Kafka connection, within budgets of memory and time.
 
 use crate::auth::Principal;
-use crate::service::memory::{Memory, RequestLease};
+use crate::service::limits::memory::{Memory, RequestLease};
 use bytes::{Buf, BytesMut};
 use pubsub_core::access::TOKEN_BYTES_MAX;
 use pubsub_core::limits::{BODY_BYTES_MAX, BODY_TIMEOUT_MS};

@@ -10,7 +10,7 @@ pub(super) mod share;
 pub(super) use classic::MemberState;
 
 use super::{Begun, Conversation, now, topic_code};
-use crate::service::members::{Member, Refused};
+use crate::service::groups::members::{Member, Refused};
 use crate::service::transactions::NOT_ENABLED;
 use pubsub_core::group::GroupError;
 use pubsub_core::group::classic::MemberError;

@@ -5,7 +5,7 @@ use super::fetch::{ResolvedPartition, check_epoch, epoch_number, place_in};
 use super::{Begun, Conversation, deferred, each, topic_code};
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::offsets::LeaderView;
+use crate::service::read::offsets::LeaderView;
 use futures::future::join_all;
 use pubsub_core::ids::{LeaderEpoch, Offset};
 use pubsub_core::isolation::Isolation;

@@ -1,6 +1,6 @@
 //! The responses of a Kafka connection that are ready and not yet written.
 
-use crate::service::memory::Pieces;
+use crate::service::limits::memory::Pieces;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use tokio::io::{AsyncWrite, AsyncWriteExt};

@@ -5,7 +5,7 @@ mod admin;
 use super::groups::offsets::{flat, with_codes};
 use super::groups::{member, member_code};
 use super::{Begun, Conversation, deferred, topic_code};
-use crate::service::members::Refused;
+use crate::service::groups::members::Refused;
 use crate::service::transactions::{Transactor, random_producer_id};
 use pubsub_core::group::GroupError;
 use pubsub_core::group::classic::MemberError;

@@ -3,8 +3,12 @@
 //! is committed and has reached its own copy of the metadata.
 
 mod commands;
+pub(crate) mod describe;
 pub(crate) mod discard;
 mod empty;
+pub(super) mod purge;
+pub(super) mod rebalance;
+pub(super) mod recovery;
 
 use crate::auth::Principal;
 use crate::service::Service;

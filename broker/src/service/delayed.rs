@@ -10,7 +10,7 @@ pub(crate) mod read;
 use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
-use crate::service::memory::Lease;
+use crate::service::limits::memory::Lease;
 use crate::service::router::Operation;
 use crate::service::router::attempts::Destination;
 use crate::service::router::reply::WithBatches;

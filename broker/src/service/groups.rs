@@ -1,14 +1,18 @@
 //! Consumer groups: membership, committed offsets, descriptions.
 
+pub(crate) mod coordinator;
 pub(crate) mod lag;
+pub(crate) mod members;
+pub(super) mod patterns;
 pub(crate) mod reset;
+pub(super) mod retention;
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::coordinator::coordinator_deadline;
-use crate::service::dead_letters::work_status;
 use crate::service::error::{ServiceError, ServiceResult, group as group_error, past_the_end};
-use crate::service::reader::{Identity, Joining, ReaderSession, Rewind, instance, reader};
+use crate::service::groups::coordinator::coordinator_deadline;
+use crate::service::queue::dead_letters::work_status;
+use crate::service::read::reader::{Identity, Joining, ReaderSession, Rewind, instance, reader};
 use crate::service::topics::Topic;
 use pubsub_core::control::image::Image;
 use pubsub_core::group::{GroupError, Held, Joined, Reader, requests};
@@ -364,7 +368,7 @@ pub(crate) async fn describe(
         partitions.collect(),
         work,
     );
-    status.selectors = super::patterns::statuses(cx, &description.selectors);
+    status.selectors = patterns::statuses(cx, &description.selectors);
     status.assignment = description.summary.map(Into::into);
     Ok(status)
 }

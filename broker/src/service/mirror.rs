@@ -8,6 +8,7 @@ pub(crate) mod settle;
 pub(crate) mod state;
 
 use crate::service::Service;
+use crate::service::admin::describe::visible_config;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
 use pubsub_core::control::image::Image;
@@ -54,7 +55,7 @@ pub(crate) async fn list(service: &Service, cx: &Context, all: bool) -> ServiceR
             settings: TopicSettings {
                 partitions: u32::try_from(entry.partitions.len()).expect("bounded by limits"),
                 grown: entry.grown,
-                config: super::describe::visible_config(cx, &entry.config),
+                config: visible_config(cx, &entry.config),
             },
             mirror: entry.mirroring.status(now_ms),
             copied_ends: entry.mirroring.copied_ends.clone(),

@@ -1,5 +1,8 @@
 //! Load and metrics of brokers.
 
+pub(crate) mod console;
+pub(crate) mod events;
+
 use crate::cluster::broker::Broker;
 use crate::metrics::{CauseLabel, GroupLabel, PartitionLabel, StateLabel};
 use crate::net::expiry::Expiry;

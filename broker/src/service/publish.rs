@@ -1,5 +1,7 @@
 //! Appending a batch at its partition's leader, whether local or remote.
 
+pub(super) mod dedup;
+
 use crate::cluster::replicas::OnlyIf;
 use crate::peer::link::LinkError;
 use crate::service::Service;

@@ -1,17 +1,19 @@
 //! Work queues: taking individual records as jobs, and acknowledging their outcome.
 
 mod dead_letter_retention;
+pub(crate) mod dead_letters;
 mod jobs;
 pub(crate) mod open;
+pub(crate) mod redrive;
 mod selected;
 pub(crate) mod settings;
 pub(crate) mod share;
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::dead_letters::{create_if_expected, require_destination};
 use crate::service::error::{ServiceError, ServiceResult};
-use crate::service::memory::Lease;
+use crate::service::limits::memory::Lease;
+use crate::service::queue::dead_letters::{create_if_expected, require_destination};
 use crate::service::topics::Topic;
 pub(crate) use jobs::Job;
 use jobs::ReadJobs;

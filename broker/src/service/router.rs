@@ -1,8 +1,11 @@
 //! Runs an operation on the broker that is responsible for it, whether that is this one or another.
 
 pub(super) mod attempts;
+pub(crate) mod concurrency;
 mod contact;
 mod leadership;
+pub(super) mod levels;
+pub(crate) mod peer_handlers;
 pub(super) mod reply;
 
 use crate::peer::link::LinkError;

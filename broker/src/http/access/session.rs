@@ -4,7 +4,7 @@
 use crate::auth::{Denied, Principal};
 use crate::http::serve::Call;
 use crate::http::serve::origin::is_proxied_https;
-use crate::service::caller::{Session, action, describe};
+use crate::service::access::caller::{Session, action, describe};
 use crate::service::error::ServiceResult;
 use axum::Json;
 use axum::extract::MatchedPath;

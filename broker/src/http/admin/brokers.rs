@@ -2,9 +2,9 @@
 
 use super::{Admin, answer, broker_in_path};
 use crate::http::serve::{App, Segments, Whole};
+use crate::service::admin::describe::describe_broker;
 use crate::service::admin::discard::{CorruptData, Discard};
 use crate::service::admin::named;
-use crate::service::describe::describe_broker;
 use crate::service::error::{ServiceResult, refusal};
 use axum::Json;
 use axum::extract::State;

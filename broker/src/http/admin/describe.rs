@@ -2,7 +2,7 @@
 //! replica views.
 
 use crate::http::serve::{App, Call, Segments};
-use crate::service::describe::{
+use crate::service::admin::describe::{
     add_ends, describe, describe_brokers, describe_partitions, followers,
 };
 use crate::service::error::ServiceResult;

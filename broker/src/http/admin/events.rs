@@ -11,7 +11,7 @@ use crate::http::serve::slots::Slot;
 use crate::http::serve::{App, Call, sse};
 use crate::service::context::Context;
 use crate::service::error::ServiceResult;
-use crate::service::events::GoOn;
+use crate::service::monitoring::events::GoOn;
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;

@@ -3,7 +3,7 @@
 
 use crate::http::admin::broker_in_path;
 use crate::http::serve::{App, Call, Segments};
-use crate::service::describe::describe_brokers;
+use crate::service::admin::describe::describe_brokers;
 use crate::service::error::{ServiceResult, refusal, unavailable};
 use crate::service::mirror;
 use crate::service::monitoring::{Load, Monitor};

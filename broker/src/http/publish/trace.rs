@@ -4,7 +4,7 @@
 use super::body::Body;
 use super::json::excess;
 use crate::http::serve::call::hold;
-use crate::service::memory::{Memory, RequestLease};
+use crate::service::limits::memory::{Memory, RequestLease};
 use http::HeaderMap;
 use pubsub_core::dedup::fingerprint::{TRACEPARENT, TRACESTATE};
 use pubsub_core::limits::{

@@ -5,7 +5,7 @@ use crate::http::serve::leased::leased;
 use crate::http::serve::query::percent_decode;
 use crate::http::serve::{App, Call};
 use crate::service::error::{ServiceError, ServiceResult};
-use crate::service::lookup::Found;
+use crate::service::read::lookup::Found;
 use axum::extract::State;
 use axum::response::Response;
 use base64::Engine;

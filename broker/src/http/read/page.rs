@@ -1,7 +1,7 @@
 //! Writes the records of pages as the elements of a JSON array, until a response is full.
 
 use crate::http::read::json::{Layout, write_record, write_value};
-use crate::service::page::Page;
+use crate::service::read::page::Page;
 use pubsub_core::filter::Filter;
 use pubsub_core::ids::Offset;
 

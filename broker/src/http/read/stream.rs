@@ -16,7 +16,7 @@ use crate::net::descriptors;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
-use crate::service::stream::{Follower, Source, StreamOptions};
+use crate::service::read::stream::{Follower, Source, StreamOptions};
 use crate::service::topics::Topic;
 use axum::body::Body;
 use axum::extract::State;

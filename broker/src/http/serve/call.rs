@@ -7,7 +7,7 @@ use crate::http::serve::json::{json_fault, read_value};
 use crate::http::serve::query::Query;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
-use crate::service::memory::{Memory, RequestLease};
+use crate::service::limits::memory::{Memory, RequestLease};
 use axum::body::{Body, HttpBody as _};
 use axum::extract::{FromRef, FromRequest, FromRequestParts, Path, Request};
 use bytes::{Bytes, BytesMut};

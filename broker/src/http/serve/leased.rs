@@ -1,7 +1,7 @@
 //! Response bodies that count against the memory budget until they are written.
 
 use crate::net::connection::Connection;
-use crate::service::memory::{Lease, Memory, Pieces, no_memory};
+use crate::service::limits::memory::{Lease, Memory, Pieces, no_memory};
 use axum::body::{Body, HttpBody, to_bytes};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;

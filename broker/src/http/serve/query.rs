@@ -2,7 +2,7 @@
 //! errors are reported together.
 
 use crate::service::error::{ServiceError, ServiceResult};
-use crate::service::offsets::parse_start;
+use crate::service::read::offsets::parse_start;
 use pubsub_core::filter::{self, Filter, parse_condition};
 use pubsub_core::limits::{POLL_BYTES_MAX, POLL_RECORDS_MAX};
 use pubsub_core::peer::Start;

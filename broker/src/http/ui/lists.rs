@@ -2,10 +2,10 @@
 
 use crate::http::route::Route;
 use crate::http::serve::{App, Call};
-use crate::service::authorization::Requires;
-use crate::service::console::groups::GroupRows;
-use crate::service::console::topics::TopicRows;
+use crate::service::access::authorization::Requires;
 use crate::service::error::ServiceResult;
+use crate::service::monitoring::console::groups::GroupRows;
+use crate::service::monitoring::console::topics::TopicRows;
 use axum::Json;
 use axum::extract::State;
 

@@ -2,7 +2,7 @@
 
 use super::{AT_ONCE, Admin, broker_ids, refused};
 use crate::kafka::{Begun, Conversation, deferred};
-use crate::service::concurrency::concurrently;
+use crate::service::router::concurrency::concurrently;
 use pubsub_core::control::Extras;
 use pubsub_core::kafka::Code;
 use pubsub_core::kafka::cluster::{CodedResult, CreatePartitions, NewPartitions};

@@ -2,8 +2,8 @@
 
 use super::{AT_ONCE, Admin};
 use crate::kafka::{Begun, Conversation, deferred, topic_code};
-use crate::service::concurrency::concurrently;
 use crate::service::error::ServiceError;
+use crate::service::router::concurrency::concurrently;
 use pubsub_core::ids::Offset;
 use pubsub_core::kafka::Code;
 use pubsub_core::kafka::answers::OfTopic;

@@ -3,7 +3,7 @@
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::fetch::session_pool::SessionMemory;
+use crate::service::read::fetch::session_pool::SessionMemory;
 use pubsub_core::access::Identity;
 use pubsub_core::kafka::Code;
 use pubsub_core::kafka::fetch_session::FetchSession;

@@ -10,7 +10,7 @@ use super::super::{Begun, Conversation, deferred, now};
 use super::{member, member_code, outcome};
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::members::{Member, Refused};
+use crate::service::groups::members::{Member, Refused};
 use pubsub_core::group::GroupError;
 use pubsub_core::group::classic::MemberError;
 use pubsub_core::group::kafka::{CONSUMER, Join, Opaque, Subscriptions, new_member_id};

@@ -2,7 +2,7 @@
 
 use super::super::{Begun, Conversation, deferred, now};
 use super::member_code;
-use crate::service::members::Refused;
+use crate::service::groups::members::Refused;
 use pubsub_core::group::GroupError;
 use pubsub_core::group::classic::MemberError;
 use pubsub_core::group::kafka::{self, Heartbeat, RANGE, Subscription, UNIFORM};

@@ -3,8 +3,8 @@
 use super::super::{Begun, Conversation, deferred, topic_code};
 use super::{member, member_code, outcome};
 use crate::service::Service;
-use crate::service::concurrency::concurrently;
 use crate::service::context::Context;
+use crate::service::router::concurrency::concurrently;
 use pubsub_core::group::GroupDescription;
 use pubsub_core::kafka::Code;
 use pubsub_core::kafka::codec::{Reader, Writer};

@@ -4,7 +4,7 @@ pub(in crate::kafka) mod admin;
 
 use super::super::{Begun, Conversation, Ended, Reply, deferred, now, topic_code};
 use super::member_code;
-use crate::service::members::Refused;
+use crate::service::groups::members::Refused;
 use crate::service::queue::share::session::{Failure, OfPartition, Served};
 use futures::FutureExt;
 use futures::future::Either;

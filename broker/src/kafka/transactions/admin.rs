@@ -3,10 +3,10 @@
 use crate::kafka::groups::offsets::{flat, with_codes};
 use crate::kafka::{Begun, Conversation, deferred, topic_code};
 use crate::service::Service;
-use crate::service::concurrency::concurrently;
 use crate::service::context::Context;
 use crate::service::error::ServiceError;
-use crate::service::members::whole_names;
+use crate::service::groups::members::whole_names;
+use crate::service::router::concurrency::concurrently;
 use pubsub_core::kafka::Code;
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::groups::describe::names;

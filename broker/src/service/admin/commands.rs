@@ -2,8 +2,8 @@
 
 use super::empty::empty;
 use crate::service::Service;
+use crate::service::access::tenants::tenant_not_found;
 use crate::service::error::{ServiceError, ServiceResult, refusal, topic_not_found};
-use crate::service::tenants::tenant_not_found;
 use pubsub_core::control::image::{Image, PartitionEntry};
 use pubsub_core::control::rebalance::Rebalance;
 use pubsub_core::control::{self, Command, Extras, Refusal};

@@ -7,7 +7,7 @@ use super::{
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, unavailable, unreadable};
-use crate::service::redrive::too_many_ranges;
+use crate::service::queue::redrive::too_many_ranges;
 use crate::service::router::Operation;
 use pubsub_core::backup::{Progress, ProgressPage};
 use pubsub_core::feature::Feature;

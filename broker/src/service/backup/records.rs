@@ -6,8 +6,8 @@ use super::{
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, append as append_error, internal, unreadable};
-use crate::service::fetch::export::{ExportPage, read_around, read_here};
-use crate::service::memory::Lease;
+use crate::service::limits::memory::Lease;
+use crate::service::read::fetch::export::{ExportPage, read_around, read_here};
 use crate::service::router::Operation;
 use crate::service::router::reply::Reply;
 use bytes::Bytes;

@@ -4,7 +4,7 @@ use super::behind;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, group as group_error, past_the_end};
-use crate::service::offsets::parse_start;
+use crate::service::read::offsets::parse_start;
 use crate::service::topics::Topic;
 use futures::future::join_all;
 use pubsub_core::group::{GroupDescription, GroupError, requests};

@@ -3,10 +3,10 @@
 use super::{COMMIT_WAIT, ITEMS_AT_ONCE, PEER_WAIT, admit_change, invalid, leader_view, outcome};
 use crate::service::Service;
 use crate::service::backup::records::append;
-use crate::service::concurrency::concurrently;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, append as append_error};
 use crate::service::router::Operation;
+use crate::service::router::concurrency::concurrently;
 use bytes::Bytes;
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::Offset;

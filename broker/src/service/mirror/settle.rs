@@ -5,7 +5,7 @@ use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::delayed::leader::settle_delayed;
 use crate::service::error::{ServiceError, ServiceResult, topic_not_found, unavailable};
-use crate::service::redrive::freeze;
+use crate::service::queue::redrive::freeze;
 use crate::service::router::Operation;
 use futures::future::try_join_all;
 use pubsub_core::control::image::Image;

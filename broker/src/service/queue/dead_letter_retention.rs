@@ -3,9 +3,9 @@
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::coordinator::coordinator_deadline;
-use crate::service::dead_letters::dead_letter_topic;
 use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::groups::coordinator::coordinator_deadline;
+use crate::service::queue::dead_letters::dead_letter_topic;
 use crate::service::topics::Topic;
 use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::feature::Feature;

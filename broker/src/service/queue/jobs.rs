@@ -1,9 +1,9 @@
 //! Reading the records that a coordinator has reserved for a worker.
 
 use super::Taking;
-use crate::service::fetch::{Cursor, Reading, WAIT_MAX};
-use crate::service::memory::Lease;
-use crate::service::page::Indexed;
+use crate::service::limits::memory::Lease;
+use crate::service::read::fetch::{Cursor, Reading, WAIT_MAX};
+use crate::service::read::page::Indexed;
 use pubsub_core::group::work::{Receipt, Verdicts};
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::limits::{POLL_BYTES_MAX, POLL_RECORDS_MAX};

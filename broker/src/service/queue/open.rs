@@ -3,11 +3,11 @@
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::coordinator::{audited, coordinator_deadline};
 use crate::service::error::{ServiceError, ServiceResult, past_the_end};
-use crate::service::fetch::{Cursor, Reading, nobody};
-use crate::service::memory::Lease;
-use crate::service::page::Page;
+use crate::service::groups::coordinator::{audited, coordinator_deadline};
+use crate::service::limits::memory::Lease;
+use crate::service::read::fetch::{Cursor, Reading, nobody};
+use crate::service::read::page::Page;
 use crate::service::topics::Topic;
 use futures::future::try_join_all;
 use pubsub_core::feature::Feature;

@@ -6,8 +6,8 @@ use super::{
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
-use crate::service::memory::Lease;
-use crate::service::patterns::refusal;
+use crate::service::groups::patterns::refusal;
+use crate::service::limits::memory::Lease;
 use crate::service::topics::Topic;
 use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::group::selectors::{

@@ -2,7 +2,7 @@
 
 use crate::service::Service;
 use crate::service::context::SYSTEM;
-use crate::service::fetch::{Cursor, Reading};
+use crate::service::read::fetch::{Cursor, Reading};
 use crate::service::topics::Topic;
 use futures::StreamExt;
 use pubsub_core::ids::{Offset, TopicPartition};

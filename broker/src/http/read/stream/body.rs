@@ -3,8 +3,8 @@
 use super::write;
 use crate::http::serve::slots::Slot;
 use crate::service::error::ServiceResult;
-use crate::service::memory::{Lease, Pieces};
-use crate::service::stream::{Event, Follower};
+use crate::service::limits::memory::{Lease, Pieces};
+use crate::service::read::stream::{Event, Follower};
 use axum::body::Body;
 use bytes::Bytes;
 use futures::StreamExt;

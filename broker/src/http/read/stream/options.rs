@@ -3,8 +3,8 @@
 use crate::http::read::json::{Layout, write_record};
 use crate::http::serve::Call;
 use crate::service::error::{ServiceError, ServiceResult};
-use crate::service::reader::{Identity, instance, reader};
-use crate::service::stream::StreamOptions;
+use crate::service::read::reader::{Identity, instance, reader};
+use crate::service::read::stream::StreamOptions;
 use http::HeaderMap;
 use pubsub_core::group::stream::Commits;
 use pubsub_core::ids::{ConsumerId, GroupId};

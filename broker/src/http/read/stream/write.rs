@@ -2,9 +2,9 @@
 
 use crate::http::read::json::{Layout, write_record, write_value};
 use crate::service::error::ServiceError;
-use crate::service::fetch::Cursor;
-use crate::service::page::Page;
-use crate::service::stream::lanes::{Lane, Lanes};
+use crate::service::read::fetch::Cursor;
+use crate::service::read::page::Page;
+use crate::service::read::stream::lanes::{Lane, Lanes};
 use pubsub_core::filter::Filter;
 use pubsub_core::group::stream::Rebalanced;
 use pubsub_core::ids::Offset;

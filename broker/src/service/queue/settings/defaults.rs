@@ -3,9 +3,9 @@
 use super::{change, ends_of, require_levels};
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::dead_letters::principal_to_store;
 use crate::service::error::{ServiceError, ServiceResult};
-use crate::service::patterns::refusal;
+use crate::service::groups::patterns::refusal;
+use crate::service::queue::dead_letters::principal_to_store;
 use crate::service::queue::selected::{NO_MATCH, queue_topics, warnings_of};
 use crate::service::topics::Topic;
 use futures::future::try_join_all;

@@ -3,9 +3,9 @@
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::fetch::{Cursor, Reading, WAIT_MAX};
-use crate::service::memory::Lease;
-use crate::service::page::Page;
+use crate::service::limits::memory::Lease;
+use crate::service::read::fetch::{Cursor, Reading, WAIT_MAX};
+use crate::service::read::page::Page;
 use crate::service::topics::Topic;
 use bytes::Bytes;
 use pubsub_core::group::work::{Receipt, Verdicts};

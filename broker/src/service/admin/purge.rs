@@ -1,0 +1,317 @@
+//! Deleting the oldest records of partitions on request.
+
+use crate::service::Service;
+use crate::service::context::Context;
+use crate::service::error::{
+    ServiceError, ServiceResult, append, past_the_end, refusal, unavailable,
+};
+use crate::service::router::Operation;
+use crate::service::router::concurrency::concurrently;
+use crate::service::topics::Topic;
+use futures::{StreamExt, TryStreamExt};
+use pubsub_core::control::{check_owner, kafka_settings};
+use pubsub_core::feature::Feature;
+use pubsub_core::group::requests;
+use pubsub_core::ids::{Offset, TopicPartition};
+use pubsub_core::partition::{AppendError, ReplicaView};
+use pubsub_core::peer::Start;
+use pubsub_core::peer::request::{DropCached, Purge};
+use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::wire::moment::{Unit, time_meant};
+use pubsub_core::wire::purge::{PurgeRequest, Purged};
+use std::time::Duration;
+use tokio::time::Instant;
+
+const ACTION: &str = "topic.purge";
+/// The maximum number of partitions of one topic that are purged concurrently.
+const PARTITIONS_AT_ONCE: usize = 64;
+/// The extra time, after the request's deadline, to wait for a leader's response. This value is
+/// also the timeout for asking another broker to drop its cached records.
+const PEER_WAIT: Duration = Duration::from_secs(1);
+
+impl Service {
+    /// Deletes the oldest records of the given partitions. In each partition, deletes the records
+    /// below the given offset, or below the high watermark if the offset is `None`.
+    ///
+    /// Returns each partition's new log start. Before this method returns, the new log start is
+    /// durable on every live replica and on every replica that could become leader.
+    ///
+    /// # Errors
+    /// The whole request fails with 401, 403 or 404, with `CONFLICT` if the topic is compacted and
+    /// has no retention, or with `UNSUPPORTED` during an upgrade.
+    ///
+    /// A single partition fails with `OFFSET_OUT_OF_RANGE`, with 503 if nothing was deleted, or
+    /// with 504 if records may have been deleted. Retrying with the same offset is safe.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the deletion.
+    pub(crate) async fn purge(
+        &self,
+        cx: &Context,
+        name: &str,
+        partitions: Vec<(u32, Option<Offset>)>,
+        deadline: Instant,
+    ) -> ServiceResult<Vec<ServiceResult<Offset>>> {
+        let topic = self.topic_to_manage(cx, name, ACTION).await?;
+        let allowed = match kafka_settings::is_only_compacted(&topic.entry.config) {
+            true => Err(only_compacted(&topic)),
+            false => self.allow_purge().await,
+        };
+        allowed.inspect_err(|error| cx.audit(ACTION, name, Some(error)))?;
+        self.purge_partitions(cx, topic, partitions, deadline).await
+    }
+
+    /// Deletes records of a topic or of one partition: either all records, or the records before an
+    /// offset or a time. This method also accepts compacted topics, which [`Service::purge`]
+    /// rejects for compatibility with Kafka.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Service::purge`], except that an upgrade in progress results
+    /// in 503. Returns `TOPIC_OWNED` if the topic has an owner other than `owner_uid`. If only some
+    /// partitions were purged, the error is marked as ambiguous.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the deletion.
+    pub(crate) async fn purge_topic(
+        &self,
+        cx: &Context,
+        name: &str,
+        request: PurgeRequest,
+        owner_uid: Option<&str>,
+        deadline: Instant,
+    ) -> ServiceResult<Purged> {
+        let topic = self.topic_to_manage(cx, name, ACTION).await?;
+        let planned = async {
+            if let Some(uid) = owner_uid {
+                check_owner(&*self.image().await?, &topic.name, uid)
+                    .map_err(|refused| refusal(&refused))?;
+            }
+            // Report an upgrade in progress as a temporary condition (503), as the other changes
+            // under `/admin` do.
+            self.allow_purge()
+                .await
+                .map_err(|error| unavailable(error.0.detail.to_string()))?;
+            self.purge_bounds(&topic, request).await
+        };
+        let bounds = planned
+            .await
+            .inspect_err(|error| cx.audit(ACTION, name, Some(error)))?;
+        let id = topic.id;
+        let partitions = bounds
+            .iter()
+            .map(|(partition, _)| *partition)
+            .collect::<Vec<_>>();
+        let mut log_starts = Vec::new();
+        let mut errors = Vec::new();
+        let results = self.purge_partitions(cx, topic, bounds, deadline).await?;
+        for (partition, result) in partitions.into_iter().zip(results) {
+            match result {
+                Ok(log_start) => log_starts.push((partition, log_start)),
+                Err(error) => errors.push(error),
+            }
+        }
+        let purged = Purged::new(name, &log_starts);
+        if !log_starts.is_empty() {
+            // Notify the group coordinators of the deletion. Errors are ignored, because a
+            // coordinator that misses the notification detects the deletion the next time it scans
+            // the topic for its work queues.
+            let _ = self
+                .group(requests::purged(id, log_starts), Instant::now() + PEER_WAIT)
+                .await;
+        }
+        match errors.iter().max_by_key(|error| error.is_ambiguous()) {
+            None => Ok(purged),
+            Some(error) if purged.partitions.is_empty() => Err(error.clone()),
+            Some(error) => Err(partly_purged(purged.partitions.len(), errors.len(), error)),
+        }
+    }
+
+    /// Returns the partitions that a request selects, each with the offset before which records are
+    /// deleted, or `None` to delete all records.
+    async fn purge_bounds(
+        &self,
+        topic: &Topic,
+        request: PurgeRequest,
+    ) -> ServiceResult<Vec<(u32, Option<Offset>)>> {
+        let fault = |msg: String| ServiceError::field("value_error", &["body", "before_ms"], msg);
+        let partitions = match request.partition {
+            None if request.before_offset.is_none() => 0..topic.partitions(),
+            named => topic
+                .partition_or_only(named, "body")
+                .map(|at| at.partition..at.partition + 1)?,
+        };
+        let Some(ms) = request.before_ms else {
+            return Ok(partitions
+                .map(|partition| (partition, request.before_offset))
+                .collect());
+        };
+        if request.before_offset.is_some() {
+            return Err(fault(
+                "before_ms cannot be combined with before_offset".to_owned(),
+            ));
+        }
+        if let Some((unit, meant)) =
+            time_meant(ms.into()).filter(|(unit, _)| *unit != Unit::Milliseconds)
+        {
+            let msg = format!(
+                "the time appears to be in {unit:?}, but it must be in milliseconds since 1970: use {meant}"
+            );
+            return Err(fault(msg.to_lowercase()));
+        }
+        let searches = futures::stream::iter(partitions).map(|partition| async move {
+            let found = self
+                .find_offset(topic, partition, Start::Timestamp(ms))
+                .await;
+            found.map(|offset| (partition, Some(offset)))
+        });
+        searches.buffered(PARTITIONS_AT_ONCE).try_collect().await
+    }
+
+    async fn purge_partitions(
+        &self,
+        cx: &Context,
+        topic: Topic,
+        partitions: Vec<(u32, Option<Offset>)>,
+        deadline: Instant,
+    ) -> ServiceResult<Vec<ServiceResult<Offset>>> {
+        let service = self.clone();
+        let cx = cx.clone();
+        // Run in a separate task, so that the deletion is audited even if the client disconnects.
+        let task = tokio::spawn(async move {
+            let service = &service;
+            let topic = &topic;
+            let purges = partitions
+                .into_iter()
+                .map(|(partition, before)| async move {
+                    service
+                        .purge_at_leader(topic.partition(partition)?, before, deadline)
+                        .await
+                });
+            let results = concurrently(PARTITIONS_AT_ONCE, purges).await;
+            // Write one audit line for the partitions that were purged, and one for those that
+            // failed.
+            if results.iter().any(Result::is_ok) {
+                cx.audit(ACTION, topic.name.as_str(), None);
+            }
+            let errors = results.iter().filter_map(|result| result.as_ref().err());
+            if let Some(error) = errors.max_by_key(|error| error.is_ambiguous()) {
+                cx.audit(ACTION, topic.name.as_str(), Some(error));
+            }
+            results
+        });
+        task.await.map_err(|_| unconfirmed())
+    }
+
+    async fn allow_purge(&self) -> ServiceResult<()> {
+        self.require_level(Feature::Purge, "deleting records on request")
+            .await
+    }
+
+    async fn purge_at_leader(
+        &self,
+        partition: TopicPartition,
+        before: Option<Offset>,
+        deadline: Instant,
+    ) -> ServiceResult<Offset> {
+        let leader = self.leader_of(partition)?;
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+        let purge = Purge {
+            partition,
+            before,
+            timeout_ms,
+        };
+        self.ask_within(leader, purge, timeout + PEER_WAIT).await
+    }
+
+    /// Instructs the brokers without a replica of the partition to drop its records from their
+    /// caches. These brokers do not learn the new log start, and would otherwise deliver deleted
+    /// records as jobs.
+    async fn drop_cached(&self, partition: TopicPartition) {
+        let Some(image) = self.broker.image() else {
+            return;
+        };
+        let Some(entry) = image.partition(partition) else {
+            return;
+        };
+        let others = image
+            .live_brokers()
+            .filter(|id| !entry.replicas.contains(id));
+        // Errors are ignored. If a broker does not respond, its cached records soon expire anyway.
+        self.survey(others.collect(), DropCached(partition)).await;
+    }
+}
+
+fn only_compacted(topic: &Topic) -> ServiceError {
+    let detail = format!(
+        "topic {} is compacted and has no retention, so its records cannot be deleted by offset",
+        topic.name
+    );
+    ServiceError::new(ProblemCode::Conflict, detail)
+}
+
+fn partly_purged(purged: usize, failed: usize, error: &ServiceError) -> ServiceError {
+    let partition = error
+        .0
+        .partition
+        .map(|partition| format!(" of partition {partition}"))
+        .unwrap_or_default();
+    let detail = format!(
+        "{purged} of {} partitions were purged; repeat the request for the others. The error{partition}: {}",
+        purged + failed,
+        error.0.detail
+    );
+    ServiceError::new(ProblemCode::OutcomeUnknown, detail)
+}
+
+fn unconfirmed() -> ServiceError {
+    let detail = "not all replicas confirmed the deletion in time, and it may or may not last; repeat the request";
+    ServiceError::new(ProblemCode::OutcomeUnknown, detail)
+}
+
+impl Operation for Purge {
+    /// The first retained offset.
+    type Reply = Offset;
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let at = self.partition;
+        let deadline = Instant::now() + Duration::from_millis(self.timeout_ms);
+
+        // A freeze raises the leader epoch, so the mode holds for as long as this epoch does.
+        let epoch = service.led_view(at)?.leader_epoch;
+        let topic = Topic::of(&*service.image().await?, at.topic);
+        if topic.is_some_and(|topic| !topic.entry.mirroring.accepts_state(None)) {
+            return Err(append(&AppendError::ReadOnly, at.partition));
+        }
+
+        let end = self.before.unwrap_or(Offset::MAX);
+        let view = service.confirmed_view(at, end, deadline).await?;
+        let high_watermark = view.high_watermark;
+        let start = self.before.unwrap_or(high_watermark).max(view.log_start);
+        if start > high_watermark {
+            let detail = format!(
+                "offset {start} is above the high watermark {high_watermark}; nothing was deleted"
+            );
+            return Err(past_the_end(detail, at.partition, view.log_end));
+        }
+
+        service.broker.trim(at, epoch, start).await;
+        let is_deleted = |view: &ReplicaView| view.low_watermark >= start;
+        let view = service
+            .await_as_leader(at, epoch, deadline, is_deleted)
+            .await;
+        let view = view.ok_or_else(|| unconfirmed().partition(at.partition))?;
+        service.drop_cached(at).await;
+        Ok(view.low_watermark)
+    }
+}
+
+impl Operation for DropCached {
+    type Reply = ();
+    const TIMEOUT: Duration = PEER_WAIT;
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        service.pages.drop_partition(self.0);
+        Ok(())
+    }
+}

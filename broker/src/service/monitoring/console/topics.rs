@@ -1,0 +1,160 @@
+//! The console's list of topics. The page sorts and searches it, so it has a short row for every
+//! topic. Sizes, offsets and groups each cost one request per broker.
+
+use crate::service::admin::rebalance::SIZES_MAX;
+use crate::service::context::Context;
+use crate::service::error::ServiceResult;
+use crate::service::monitoring::console::groups::GroupReport;
+use crate::service::{Service, mirror};
+use pubsub_core::control::image::{PartitionEntry, TopicEntry};
+use pubsub_core::control::rebalance::Sizes;
+use pubsub_core::ids::{BrokerId, GroupId, TopicId, TopicName, TopicPartition};
+use pubsub_core::mirror::Status;
+use pubsub_core::peer::messages::PartitionEnds;
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The maximum number of groups that a row names. Further groups are only counted.
+const GROUPS_NAMED_MAX: usize = 3;
+
+/// The topics that a caller may see, sorted by name.
+#[derive(Serialize)]
+pub(crate) struct TopicRows {
+    topics: Vec<TopicRow>,
+    /// Whether every coordinator has reported. Otherwise, a topic may have more groups.
+    groups_complete: bool,
+}
+
+/// One topic, summed over its partitions.
+#[derive(Serialize)]
+struct TopicRow {
+    name: TopicName,
+    partitions: usize,
+    replication_factor: u32,
+    without_leader: usize,
+    under_replicated: usize,
+    /// The number of retained offsets, or `None` if it is unknown for a partition.
+    offsets: Option<u64>,
+    /// The stored size of one replica of each partition, or `None` if it is unknown for a partition.
+    bytes: Option<u64>,
+    /// The number of the topic's groups that the caller may see.
+    group_count: usize,
+    /// The first of those groups by name.
+    groups: Vec<GroupId>,
+    /// Omitted if the topic was never frozen or a mirror.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mirror: Option<Status>,
+}
+
+/// What the brokers have reported about the topics.
+struct Reported {
+    sizes: BTreeMap<BrokerId, Sizes>,
+    ends: BTreeMap<TopicPartition, PartitionEnds>,
+    groups: BTreeMap<TopicId, Vec<GroupId>>,
+}
+
+impl Service {
+    /// Lists the topics that the caller may see.
+    ///
+    /// # Errors
+    /// 401; 503 while this broker has no metadata.
+    pub(crate) async fn topic_rows(&self, cx: &Context) -> ServiceResult<TopicRows> {
+        cx.is_authenticated()?;
+        let image = self.image().await?;
+        let mut topics: Vec<_> = cx.listed_topics(&image, false).collect();
+        topics.sort_unstable_by(|(_, one), (_, other)| one.name.cmp(&other.name));
+
+        let mut partitions = BTreeSet::new();
+        for &(id, entry) in &topics {
+            partitions.extend(partitions_of(id, entry).map(|(at, _)| at));
+        }
+        let (sizes, ends, (groups, groups_complete)) = tokio::join!(
+            self.sizes_by_broker(&image),
+            self.broker.ends().of(partitions),
+            self.visible_groups(cx, &image),
+        );
+
+        let reported = Reported {
+            sizes,
+            ends,
+            groups: groups_by_topic(&groups),
+        };
+        let rows = topics
+            .into_iter()
+            .map(|(id, entry)| self.topic_row(id, entry, &reported, mirror::status(&image, id)));
+        Ok(TopicRows {
+            topics: rows.collect(),
+            groups_complete,
+        })
+    }
+
+    fn topic_row(
+        &self,
+        id: TopicId,
+        entry: &TopicEntry,
+        reported: &Reported,
+        mirror: Option<Status>,
+    ) -> TopicRow {
+        let partitions = || partitions_of(id, entry);
+        let without_leader = partitions()
+            .filter(|(at, partition)| self.reported_leader(*at, partition).is_none())
+            .count();
+        let under_replicated = partitions()
+            .filter(|(_, partition)| partition.isr.len() < partition.replicas.len())
+            .count();
+        let groups = reported.groups.get(&id).map_or(&[][..], Vec::as_slice);
+
+        TopicRow {
+            name: entry.name.clone(),
+            partitions: entry.partitions.len(),
+            replication_factor: entry.config.replication_factor,
+            without_leader,
+            under_replicated,
+            offsets: partitions().map(|(at, _)| reported.offsets(at)).sum(),
+            bytes: partitions()
+                .map(|(at, partition)| reported.bytes(at, partition))
+                .sum(),
+            group_count: groups.len(),
+            groups: groups.iter().take(GROUPS_NAMED_MAX).cloned().collect(),
+            mirror,
+        }
+    }
+}
+
+impl Reported {
+    fn offsets(&self, at: TopicPartition) -> Option<u64> {
+        let ends = self.ends.get(&at)?;
+        Some(ends.high_watermark.saturating_sub(ends.log_start))
+    }
+
+    /// Returns the size of a partition's largest in-sync replica, if a broker has reported one.
+    fn bytes(&self, at: TopicPartition, partition: &PartitionEntry) -> Option<u64> {
+        let replicas = partition.isr.iter().filter_map(|id| {
+            // A report omits empty replicas. One that is full also omits the smallest others.
+            let sizes = self.sizes.get(id)?;
+            let omitted = (sizes.len() < SIZES_MAX).then_some(0);
+            sizes.get(&at).copied().or(omitted)
+        });
+        replicas.max()
+    }
+}
+
+fn partitions_of(
+    topic: TopicId,
+    entry: &TopicEntry,
+) -> impl Iterator<Item = (TopicPartition, &PartitionEntry)> {
+    (0..)
+        .zip(&entry.partitions)
+        .map(move |(partition, entry)| (TopicPartition { topic, partition }, entry))
+}
+
+fn groups_by_topic(reports: &[GroupReport]) -> BTreeMap<TopicId, Vec<GroupId>> {
+    let mut by_topic = BTreeMap::<TopicId, Vec<GroupId>>::new();
+    for report in reports {
+        for progress in &report.topics {
+            let groups = by_topic.entry(progress.topic).or_default();
+            groups.push(report.group.clone());
+        }
+    }
+    by_topic
+}

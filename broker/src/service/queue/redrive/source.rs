@@ -1,0 +1,360 @@
+//! Finding and reading the dead letters of a queue, with the caller's grants and quotas.
+
+use crate::service::Service;
+use crate::service::context::{Context, SYSTEM};
+use crate::service::error::{ServiceError, ServiceResult, unavailable};
+use crate::service::groups::coordinator::coordinator_deadline;
+use crate::service::limits::memory::Lease;
+use crate::service::read::fetch::{Cursor, Reading, WAIT_MAX};
+use crate::service::topics::Topic;
+use futures::{StreamExt, TryStreamExt};
+use pubsub_core::access::DEAD_LETTERS;
+use pubsub_core::feature::Feature;
+use pubsub_core::group::redrive::{Excluded, LedgerId, Letter, Marks};
+use pubsub_core::group::requests;
+use pubsub_core::ids::{GroupId, Offset, TopicPartition};
+use pubsub_core::limits::{REDRIVE_BATCH_BYTES, REDRIVE_REQUEST_RECORDS};
+use pubsub_core::wire::error::ProblemCode;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Maximum number of partitions that one request works on concurrently.
+pub(super) const PARTITIONS_AT_ONCE: usize = 32;
+/// A request stops reading pages once it has run for this long, so that it ends well before the
+/// client's timeout.
+const REQUEST_TIME: Duration = Duration::from_secs(3);
+
+/// A queue's topic and its dead-letter topic.
+pub(super) struct Located {
+    pub(super) topic: Topic,
+    pub(super) dead_letter_name: String,
+    /// The dead-letter topic. It is `None` until the first dead letter is written, because the
+    /// topic is created on demand.
+    pub(super) dead_letters: Option<Topic>,
+}
+
+/// Finds a queue's dead-letter topic.
+///
+/// # Errors
+/// Returns 401 or 403 unless the caller may read the topic, the group and the dead-letter topic.
+/// Returns 404 if the topic or the group does not exist.
+pub(super) async fn locate(
+    service: &Service,
+    cx: &Context,
+    group: &GroupId,
+    topic: &str,
+) -> ServiceResult<Located> {
+    cx.may_consume(topic, Some(group))?;
+    let topic = service.user_topic(cx, topic).await?;
+
+    let queue = service
+        .describe_group(group)
+        .await?
+        .working_on
+        .into_iter()
+        .find(|queue| queue.topic == topic.id);
+    let named = queue.and_then(|queue| queue.settings.dead_letter_topic);
+    let dead_letter_name =
+        named.map_or_else(|| format!("{}{DEAD_LETTERS}", topic.name), String::from);
+
+    cx.may_consume(&dead_letter_name, None)?;
+    let dead_letters = match service.topic(cx, &dead_letter_name).await {
+        Ok(found) => Some(found),
+        Err(error) if error.code() == ProblemCode::TopicNotFound => None,
+        Err(error) => return Err(error),
+    };
+    Ok(Located {
+        topic,
+        dead_letter_name,
+        dead_letters,
+    })
+}
+
+/// Reads the dead letters of one queue on behalf of one caller.
+#[derive(Clone)]
+pub(super) struct Source<'a> {
+    pub(super) service: &'a Service,
+    pub(super) cx: &'a Context,
+    pub(super) group: &'a GroupId,
+    pub(super) topic: Topic,
+    pub(super) dead_letters: Topic,
+}
+
+/// The result of one read of the dead-letter topic.
+pub(super) struct LetterPage {
+    /// The dead letters that were found, in ascending offset order.
+    pub(super) letters: Vec<Letter>,
+    /// All records before this offset were examined.
+    pub(super) next: Offset,
+    pub(super) lease: Lease,
+    /// The number of records that were examined, and the size of their batches.
+    records: usize,
+    bytes: usize,
+}
+
+impl LetterPage {
+    /// Returns those of `offsets` that hold none of this page's dead letters.
+    pub(super) fn missing(
+        &self,
+        offsets: impl Iterator<Item = Offset>,
+    ) -> impl Iterator<Item = Offset> {
+        offsets.filter(move |offset| {
+            let found = self.letters.binary_search_by_key(offset, Letter::offset);
+            found.is_err()
+        })
+    }
+}
+
+/// Tracks how much one request has read, to bound its work.
+pub(super) struct Budget {
+    until: Instant,
+    pages: usize,
+    records: usize,
+}
+
+impl Budget {
+    pub(super) fn new() -> Self {
+        Self {
+            until: Instant::now() + REQUEST_TIME,
+            pages: 0,
+            records: 0,
+        }
+    }
+
+    pub(super) fn spend(&mut self, page: &LetterPage) {
+        self.pages += 1;
+        self.records += page.records;
+    }
+
+    pub(super) fn is_used(&self) -> bool {
+        self.pages > 0
+    }
+
+    /// Returns whether the request has reached its limit on time or records, and must respond now.
+    /// Returns `false` until one page has been read, so that every request makes progress.
+    pub(super) fn is_spent(&self) -> bool {
+        self.is_used() && (self.records >= REDRIVE_REQUEST_RECORDS || Instant::now() >= self.until)
+    }
+}
+
+impl Source<'_> {
+    fn partition(&self, partition: u32) -> TopicPartition {
+        TopicPartition {
+            topic: self.dead_letters.id,
+            partition,
+        }
+    }
+
+    /// Returns, for each partition of the dead-letter topic, an offset that is above all
+    /// acknowledged records.
+    pub(super) async fn acknowledged_ends(&self) -> ServiceResult<Vec<Offset>> {
+        let mut views = Vec::new();
+        for partition in 0..self.dead_letters.partitions() {
+            views.push(self.service.leader_view(
+                &SYSTEM,
+                &self.dead_letters,
+                self.partition(partition),
+                false,
+            ));
+        }
+        let views: Vec<_> = futures::stream::iter(views)
+            .buffered(PARTITIONS_AT_ONCE)
+            .try_collect()
+            .await?;
+        Ok(views.iter().map(|view| view.ends().acked_end).collect())
+    }
+
+    /// Returns the range of readable offsets in each partition of the dead-letter topic. `ends` may
+    /// give a minimum end offset for each partition.
+    ///
+    /// # Errors
+    /// 503 if a partition is offline, or if the responding replica's high watermark is below that
+    /// minimum.
+    pub(super) async fn bounds(&self, ends: &[Offset]) -> ServiceResult<Vec<Range<Offset>>> {
+        let partitions = 0..self.dead_letters.partitions();
+        let cursors = partitions
+            .map(|partition| Cursor::new(self.partition(partition), Offset::MAX))
+            .collect();
+        let reading = Reading::of(self.service, &self.dead_letters, &SYSTEM);
+        let mut found = reading.each(cursors, Instant::now()).await;
+        if let Some((_, error)) = found.failed.pop() {
+            return Err(error);
+        }
+        found.pages.sort_by_key(|(_, page)| page.partition);
+        if let Some(((_, page), _)) = found
+            .pages
+            .iter()
+            .zip(ends)
+            .find(|((_, page), end)| page.high_watermark < **end)
+        {
+            return Err(unread(page.partition));
+        }
+        Ok(found
+            .pages
+            .iter()
+            .map(|(_, page)| page.log_start..page.readable_end)
+            .collect())
+    }
+
+    /// Returns the id of this queue's ledger. The coordinator uses the ledger to track which dead
+    /// letters have been redriven.
+    pub(super) fn ledger(&self) -> LedgerId {
+        LedgerId {
+            group: self.group.clone(),
+            topic: self.topic.name.clone(),
+            dead_letter_topic: self.dead_letters.id,
+        }
+    }
+
+    /// Returns the offsets that are marked as redriven, by partition. The coordinator also discards
+    /// its marks for offsets below `log_starts`, because those records have been deleted.
+    pub(super) async fn marks(
+        &self,
+        log_starts: Vec<Offset>,
+    ) -> ServiceResult<BTreeMap<u32, Marks>> {
+        let request = requests::redrive_marks(self.ledger(), log_starts);
+        self.service.group(request, coordinator_deadline()).await
+    }
+
+    /// Returns the dead letters that a redrive leaves out unless they are selected. This does not
+    /// raise the feature level. While a broker runs an older release, none are left out.
+    pub(super) async fn excluded(&self) -> ServiceResult<Excluded> {
+        if !self.service.all_support(Feature::Discard) {
+            return Ok(Excluded::default());
+        }
+
+        let request = requests::excluded_dead_letters(self.ledger());
+        self.service.group(request, coordinator_deadline()).await
+    }
+
+    /// Examines up to `records_max` records, beginning at `offsets.start`, and returns this queue's
+    /// dead letters among them. Skips the offsets for which `wants` returns `false`.
+    ///
+    /// # Errors
+    /// Any error of a read, and 503 if the replica does not have the first offset yet.
+    pub(super) async fn read(
+        &self,
+        partition: u32,
+        offsets: Range<Offset>,
+        records_max: usize,
+        wants: &(dyn Fn(Offset) -> bool + Sync),
+    ) -> ServiceResult<LetterPage> {
+        let reading = Reading {
+            group: Some(self.group),
+            records_max: u32::try_from(records_max).unwrap_or(u32::MAX),
+            bytes_max: REDRIVE_BATCH_BYTES,
+            whole_batches: true,
+            ..Reading::of(self.service, &self.dead_letters, self.cx)
+        };
+        let cursor = Cursor::new(self.partition(partition), offsets.start);
+        let (mut page, mut bytes_max, mut lease) =
+            reading.leased_page(cursor, Instant::now()).await?;
+
+        // Confirm an empty result with a second read. A replica can appear empty once if it is
+        // removed during the read. The redrive would then mark the unread offsets as redriven.
+        if page.batches.is_empty() {
+            (page, bytes_max, lease) = reading.leased_page(cursor, Instant::now()).await?;
+        }
+
+        // If the page has no batches, all records from the requested offset to the end of the log
+        // have been deleted.
+        let end = if page.batches.is_empty() {
+            page.readable_end.max(page.log_start)
+        } else {
+            page.end()
+        };
+        if end <= offsets.start || bytes_max == 0 {
+            return Err(unread(partition));
+        }
+
+        let mut found = LetterPage {
+            letters: vec![],
+            next: end.min(offsets.end),
+            lease,
+            records: 0,
+            bytes: page.bytes(),
+        };
+        for record in page
+            .records()
+            .filter(|record| offsets.contains(&record.offset))
+        {
+            if found.records == records_max {
+                found.next = record.offset;
+                break;
+            }
+            found.records += 1;
+            if wants(record.offset) {
+                found
+                    .letters
+                    .extend(Letter::of(&record, self.group, &self.topic.name));
+            }
+        }
+        Ok(found)
+    }
+
+    /// Adds to each dead letter in `page` the record details that only Kafka clients see. This
+    /// requires reading the batches again, in their stored format.
+    pub(super) async fn add_kafka_forms(
+        &self,
+        partition: u32,
+        page: &mut LetterPage,
+    ) -> ServiceResult<()> {
+        let topics = std::slice::from_ref(&self.dead_letters);
+        let reading = Reading {
+            bytes_max: page.bytes,
+            retry_for: WAIT_MAX,
+            ..Reading::exact(self.service, topics, &SYSTEM)
+        };
+
+        let mut done = 0;
+        while let Some(from) = page.letters.get(done).map(Letter::offset) {
+            let stored = reading
+                .page(Cursor::new(self.partition(partition), from), Instant::now())
+                .await?;
+            let before = done;
+            for batch in stored
+                .batches
+                .iter()
+                .filter(|batch| batch.base_offset() < page.next)
+            {
+                let forms = batch
+                    .kafka_forms(from..page.next)
+                    .map_err(|_| unread(partition))?;
+                let mut forms: BTreeMap<_, _> = forms.into_iter().collect();
+                let offsets = batch.base_offset()..batch.end_offset();
+                while let Some(letter) = page
+                    .letters
+                    .get_mut(done)
+                    .filter(|it| offsets.contains(&it.offset()))
+                {
+                    letter.form = forms.remove(&letter.offset());
+                    if batch.is_kafka() && letter.form.is_none() {
+                        return Err(unread(partition));
+                    }
+                    done += 1;
+                }
+            }
+
+            // The dead letter was not found in the stored batches, perhaps because it has just been
+            // deleted. Return a retryable error. If the record was deleted, the retry reads a page
+            // without it and succeeds.
+            if done == before {
+                return Err(unread(partition));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn unread(partition: u32) -> ServiceError {
+    unavailable(format!(
+        "partition {partition} of the dead-letter topic cannot be read right now; try again"
+    ))
+}
+
+/// Returns the error for a redrive that timed out waiting for concurrent redrives.
+pub(super) fn busy() -> ServiceError {
+    unavailable("other redrives of this queue are running; try again")
+}

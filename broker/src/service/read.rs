@@ -1,0 +1,12 @@
+//! Reading records: from a replica, through polls and streams, and by key.
+
+pub(crate) mod fetch;
+pub(crate) mod lookup;
+pub(crate) mod offsets;
+pub(crate) mod page;
+pub(crate) mod poll;
+pub(crate) mod reader;
+pub(super) mod scan;
+pub(super) mod selection;
+pub(crate) mod stream;
+pub(crate) mod tails;

@@ -1,0 +1,477 @@
+//! Resolves a reader's start position (a keyword, an offset or a time) to an offset.
+
+use crate::cluster::time_search::first_since;
+use crate::service::Service;
+use crate::service::context::{Context, SYSTEM};
+use crate::service::error::{ServiceResult, topic_not_found, unreadable};
+use crate::service::read::fetch::{Cursor, Reading, WAIT_MAX, candidates, nobody};
+use crate::service::router::Operation;
+use crate::service::router::attempts::{Attempts, Destination};
+use crate::service::topics::Topic;
+use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
+use pubsub_core::isolation::Isolation;
+use pubsub_core::partition::Epochs;
+use pubsub_core::peer::Start;
+use pubsub_core::peer::messages::PartitionEnds;
+use pubsub_core::peer::request::{ListEpochs, ListOffset, SearchTime};
+use pubsub_core::record::timestamps::{TimeQuery, Timestamped};
+use pubsub_core::wire::moment::{Unit, time_meant};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The error message for an invalid start position. It lists the accepted forms.
+const STARTS: &str = "use earliest, latest, an offset, timestamp:<ms> or an RFC 3339 time such as \
+    2026-05-01T09:00:00Z";
+
+/// The leader's view of a partition. Only a caller who may read the partition can obtain one.
+pub(crate) struct LeaderView {
+    leader: BrokerId,
+    ends: PartitionEnds,
+    last_stable: Offset,
+}
+
+impl LeaderView {
+    pub(crate) fn ends(&self) -> PartitionEnds {
+        self.ends
+    }
+
+    /// Returns the end of the offset range that a Kafka consumer may read at the given isolation
+    /// level.
+    pub(crate) fn end(&self, isolation: Isolation) -> Offset {
+        isolation.end(self.ends.high_watermark, self.last_stable)
+    }
+}
+
+/// Parses a start position.
+///
+/// # Errors
+/// A message that describes the valid input.
+pub(crate) fn parse_start(text: &str) -> Result<Start, String> {
+    match text {
+        "earliest" | "beginning" => return Ok(Start::Earliest),
+        "latest" | "end" => return Ok(Start::Latest),
+        _ => {}
+    }
+    if let Some(ms) = text.strip_prefix("timestamp:") {
+        let ms = ms.parse().map_err(|_| STARTS)?;
+        return match time_meant(i128::from(ms)) {
+            Some((unit, meant)) if unit != Unit::Milliseconds => Err(format!(
+                "the timestamp appears to be in {unit:?}, but it must be in milliseconds since \
+                    1970: use timestamp:{meant}"
+            )
+            .to_lowercase()),
+            Some(_) | None => Ok(Start::Timestamp(ms)),
+        };
+    }
+    // Rust would parse `+1` as offset 1, although it looks like a step forward.
+    if text.starts_with(['+', '-']) {
+        return Err(format!("an offset cannot have a sign: {STARTS}"));
+    }
+    if let Ok(offset) = text.parse() {
+        return Ok(Start::Offset(offset));
+    }
+    // In a query string, the `+` of a time zone is decoded as a space unless it was written as %2B.
+    let blank = || {
+        text.rsplit_once(' ')
+            .and_then(|(time, zone)| format!("{time}+{zone}").parse().ok())
+    };
+    let time: Option<jiff::Timestamp> = text.parse().ok().or_else(blank);
+    time.map(|time| Start::Timestamp(time.as_millisecond()))
+        .ok_or_else(|| STARTS.to_owned())
+}
+
+/// Returns whether the offset of a start position depends on the replica's high watermark.
+fn depends_on_end(start: Start) -> bool {
+    matches!(start, Start::Latest | Start::Timestamp(_))
+}
+
+impl Service {
+    /// Resolves the start position of `reading`. If a replica caught up with its leader for that,
+    /// directs the read to that replica, which then need not ask the leader again.
+    ///
+    /// # Errors
+    /// See [`Service::find_offset`].
+    pub(crate) async fn resolve_for(
+        &self,
+        reading: &mut Reading<'_>,
+        topic: &Topic,
+        tp: TopicPartition,
+        start: Start,
+    ) -> ServiceResult<Offset> {
+        let (offset, replica) = match (reading.only_here, reading.newest) {
+            (true, true) => (ListOffset(tp, start).run(self).await?, self.id),
+            (true, false) => (self.offset_without_catching_up(tp, start).await?, self.id),
+            (false, _) => self.resolve(topic, tp.partition, start, false).await?,
+        };
+
+        if depends_on_end(start) {
+            reading.prefer = Some(replica);
+            reading.newest = false;
+        }
+        Ok(offset)
+    }
+
+    /// Resolves a start position with the high watermark that this broker's replica has now.
+    async fn offset_without_catching_up(
+        &self,
+        tp: TopicPartition,
+        start: Start,
+    ) -> ServiceResult<Offset> {
+        let view = self
+            .broker
+            .online_view(tp)
+            .ok_or_else(|| nobody(tp.partition))?;
+        let log_start = view.log_start;
+        let end = view.visible_end();
+        match start {
+            Start::Offset(offset) => Ok(offset),
+            Start::Earliest => Ok(log_start),
+            Start::Latest => Ok(end),
+            Start::Timestamp(ms) => {
+                let found = first_since(&self.broker.inner.store, tp, log_start..end, ms).await;
+                found.map_err(|error| unreadable(&error))
+            }
+        }
+    }
+
+    /// Resolves a start position to an offset at the partition's leader, or at another replica if
+    /// the leader is unavailable.
+    ///
+    /// # Errors
+    /// 503 if no replica responds after brief retries; 404 if the topic was deleted.
+    pub(in crate::service) async fn find_offset(
+        &self,
+        topic: &Topic,
+        at: u32,
+        start: Start,
+    ) -> ServiceResult<Offset> {
+        let (offset, _) = self.resolve(topic, at, start, true).await?;
+        Ok(offset)
+    }
+
+    /// Like [`Service::find_offset`], but prefers this broker's replica if `by_leader` is false.
+    /// Also returns the broker that resolved the position.
+    async fn resolve(
+        &self,
+        topic: &Topic,
+        partition: u32,
+        start: Start,
+        by_leader: bool,
+    ) -> ServiceResult<(Offset, BrokerId)> {
+        if let Start::Offset(offset) = start {
+            return Ok((offset, self.id));
+        }
+        let tp = TopicPartition {
+            topic: topic.id,
+            partition,
+        };
+        let give_up = Instant::now() + WAIT_MAX;
+        let mut attempts = Attempts::new(if depends_on_end(start) {
+            Destination::CurrentReplica(tp)
+        } else {
+            Destination::Any
+        });
+        loop {
+            attempts.require_contact(self)?;
+
+            let image = self.image().await?;
+            let entry = image
+                .partition(tp)
+                .ok_or_else(|| topic_not_found(topic.name.as_str()))?;
+            let mut refused = nobody(partition);
+            for replica in candidates(
+                &image,
+                entry,
+                self.id,
+                entry.leader.filter(|_| by_leader),
+                self.turn(),
+            ) {
+                match self.ask(replica, ListOffset(tp, start)).await {
+                    Ok(offset) => return Ok((offset, replica)),
+                    Err(error) => refused = error,
+                }
+            }
+            attempts.pause(self, refused, give_up).await?;
+        }
+    }
+
+    /// Returns the end of a partition's log, for a caller that needs an end for which `suffices`
+    /// holds. Any in-sync replica can prove that there is one. Only a confirmed leader can prove
+    /// that there is none, because another replica may not know of the newest records.
+    ///
+    /// # Errors
+    /// See [`Service::find_offset`].
+    pub(crate) async fn end_of(
+        &self,
+        topic: &Topic,
+        tp: TopicPartition,
+        suffices: impl FnOnce(Offset) -> bool,
+    ) -> ServiceResult<Offset> {
+        let reading = Reading {
+            prefer: self.leader(tp),
+            newest: false,
+            ..Reading::of(self, topic, &SYSTEM)
+        };
+        let cursor = Cursor::new(tp, Offset::MAX);
+        let page = reading.page(cursor, Instant::now()).await?;
+        let end = if Some(page.replica) == reading.prefer {
+            page.log_end
+        } else {
+            page.high_watermark
+        };
+        if suffices(end) {
+            return Ok(end);
+        }
+
+        // An exact read past the end goes to the leader, which confirms its leadership.
+        let confirmed = Reading {
+            exact: true,
+            ..reading
+        };
+        Ok(confirmed.page(cursor, Instant::now()).await?.log_end)
+    }
+
+    /// Returns the log start of this broker's replica of a partition, if it has one.
+    pub(crate) fn log_start_here(&self, at: TopicPartition) -> Option<Offset> {
+        self.broker.view(at).map(|view| view.borrow().log_start)
+    }
+
+    /// Returns a partition's watermarks as reported by its leader.
+    ///
+    /// # Errors
+    /// 401 or 403 if the caller may not look up the topic's offsets. 503 if the leader does not
+    /// respond, or if `only_here` is set and the leader is another broker.
+    pub(crate) async fn leader_view(
+        &self,
+        cx: &Context,
+        topic: &Topic,
+        at: TopicPartition,
+        only_here: bool,
+    ) -> ServiceResult<LeaderView> {
+        cx.may_list_offsets(topic.name.as_str())?;
+        if self.is_excluded() {
+            self.require_contact(cx, [at])?;
+        }
+
+        let leader = self.leader(at).filter(|_| !only_here).unwrap_or(self.id);
+        let found = self
+            .broker
+            .ends()
+            .at_leader(leader, at)
+            .await
+            .ok_or_else(|| nobody(at.partition))?;
+        Ok(LeaderView {
+            leader,
+            ends: found.ends,
+            last_stable: found.last_stable(),
+        })
+    }
+
+    /// Searches for a record by timestamp, using the timestamps that Kafka clients see. As in
+    /// Apache Kafka, the result may be a transaction marker or an aborted record.
+    ///
+    /// # Errors
+    /// 503 if the replica does not respond, 500 if it can't be read.
+    pub(crate) async fn search_time(
+        &self,
+        view: &LeaderView,
+        query: TimeQuery,
+        isolation: Isolation,
+    ) -> ServiceResult<Option<Timestamped>> {
+        let at = view.ends.partition;
+        let offsets = view.ends.log_start..view.end(isolation);
+        if offsets.is_empty() {
+            return Ok(None);
+        }
+        let is_here = self
+            .broker
+            .online_view(at)
+            .is_some_and(|here| here.high_watermark >= offsets.end);
+        let replica = if is_here { self.id } else { view.leader };
+        self.ask(replica, SearchTime(at, offsets, query)).await
+    }
+
+    /// Returns the leader epoch of a partition's first record. If the partition is empty, returns
+    /// the current leader epoch.
+    ///
+    /// # Errors
+    /// See [`Service::search_time`].
+    pub(crate) async fn first_epoch(&self, view: &LeaderView) -> ServiceResult<LeaderEpoch> {
+        let PartitionEnds {
+            leader_epoch,
+            log_start,
+            acked_end,
+            ..
+        } = view.ends;
+        if log_start >= acked_end {
+            return Ok(leader_epoch);
+        }
+        let first = self
+            .ask(view.leader, ListEpochs(view.ends.partition))
+            .await?
+            .into_iter()
+            .rfind(|(_, start)| *start <= log_start);
+        Ok(first.map_or(leader_epoch, |(epoch, _)| epoch))
+    }
+
+    /// Returns the newest leader epoch that is less than or equal to `epoch`, and the offset at
+    /// which that epoch's records end. Returns `None` if `epoch` is newer than the current leader
+    /// epoch.
+    ///
+    /// If all records in the log are from epochs after `epoch`, returns `epoch` and the log start,
+    /// as Kafka does. Returning `None` in that case would make the client reset its offset and
+    /// possibly skip records.
+    ///
+    /// # Errors
+    /// See [`Service::search_time`].
+    pub(crate) async fn epoch_end(
+        &self,
+        view: &LeaderView,
+        epoch: LeaderEpoch,
+    ) -> ServiceResult<Option<(LeaderEpoch, Offset)>> {
+        // Use `acked_end`, the upper bound of the offsets that may have been acknowledged. The high
+        // watermark is not suitable, because on a new leader it may be below records that clients
+        // have already read. Those clients would conclude that the log was truncated.
+        let PartitionEnds {
+            leader_epoch,
+            log_start,
+            acked_end,
+            ..
+        } = view.ends;
+        if epoch >= leader_epoch {
+            return Ok((epoch == leader_epoch).then_some((epoch, acked_end)));
+        }
+        let epochs = Epochs::new(
+            self.ask(view.leader, ListEpochs(view.ends.partition))
+                .await?,
+        );
+        Ok(Some(
+            epochs
+                .newest_up_to(epoch, acked_end)
+                .unwrap_or((epoch, log_start)),
+        ))
+    }
+}
+
+impl Operation for ListOffset {
+    type Reply = Offset;
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let Self(tp, start) = self;
+        // A follower or a new leader may not know yet that the newest records are committed. The
+        // reader would then start before records that were acknowledged before its request.
+        if depends_on_end(start) {
+            service.broker.ends().catch_up(tp).await;
+        }
+
+        service.offset_without_catching_up(tp, start).await
+    }
+}
+
+impl Operation for SearchTime {
+    type Reply = Option<Timestamped>;
+    const TIMEOUT: Duration = Duration::from_secs(20);
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let Self(at, offsets, query) = self;
+        let here = service.broker.online_view(at);
+        if here.is_none_or(|here| here.high_watermark < offsets.end) {
+            return Err(nobody(at.partition));
+        }
+
+        let store = &service.broker.inner.store;
+        let found = store.search_time(at, offsets, query).await;
+        found.map_err(|error| unreadable(&error))
+    }
+}
+
+impl Operation for ListEpochs {
+    type Reply = Vec<(LeaderEpoch, Offset)>;
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let epochs = service.broker.inner.store.epochs(self.0).await;
+        epochs.map_err(|error| unreadable(&error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::service::read::fetch::{beyond, is_beyond};
+    use pubsub_core::ids::TopicName;
+
+    #[test]
+    fn a_start_is_a_word_an_offset_or_a_time() {
+        assert_eq!(parse_start("earliest"), Ok(Start::Earliest));
+        assert_eq!(parse_start("latest"), Ok(Start::Latest));
+        assert_eq!(parse_start("17"), Ok(Start::Offset(17)));
+        assert_eq!(parse_start("timestamp:1500"), Ok(Start::Timestamp(1_500)));
+        assert_eq!(
+            parse_start("1970-01-01T00:00:01.5Z"),
+            Ok(Start::Timestamp(1_500))
+        );
+        assert_eq!(
+            parse_start("1970-01-01T02:00:01.5+02:00"),
+            Ok(Start::Timestamp(1_500))
+        );
+        assert_eq!(
+            parse_start("1970-01-01T02:00:01.5 02:00"),
+            Ok(Start::Timestamp(1_500)),
+            "as a query has it"
+        );
+        for text in [
+            "2026-05-01T09:00:00",
+            "-1",
+            "+1",
+            "soon",
+            "timestamp:",
+            "99999999999999999999",
+        ] {
+            assert!(parse_start(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_time_in_another_unit_is_refused_with_the_one_that_was_meant() {
+        for (number, unit) in [
+            ("1797646553", "seconds"),
+            ("1797646553000000", "microseconds"),
+            ("1797646553000000000", "nanoseconds"),
+        ] {
+            let said = parse_start(&format!("timestamp:{number}")).unwrap_err();
+            assert!(
+                said.contains(unit) && said.ends_with("timestamp:1797646553000"),
+                "{said}"
+            );
+        }
+        assert_eq!(
+            parse_start("timestamp:1797646553000"),
+            Ok(Start::Timestamp(1_797_646_553_000))
+        );
+    }
+
+    #[test]
+    fn an_offset_that_is_a_time_is_named_as_such() {
+        assert!(
+            !is_beyond(1_000, 0) && is_beyond(1_797_646_553, 12) && !is_beyond(u64::MAX, u64::MAX)
+        );
+        let said = beyond(&TopicName::try_from("t").unwrap(), 0, 1_797_646_553_000, 12).to_string();
+        assert!(
+            said.contains("ends at offset 12") && said.contains("timestamp:1797646553000"),
+            "{said}"
+        );
+    }
+
+    #[test]
+    fn a_start_is_passed_on_as_it_was_meant() {
+        for start in [
+            Start::Offset(3),
+            Start::Earliest,
+            Start::Latest,
+            Start::Timestamp(-7),
+        ] {
+            assert_eq!(parse_start(&start.to_string()), Ok(start));
+        }
+    }
+}

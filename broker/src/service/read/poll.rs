@@ -1,0 +1,257 @@
+//! The poll operation: joins a group or renews the membership, and waits for unread records.
+
+pub(crate) mod members;
+mod starts;
+pub(crate) mod topic;
+
+use crate::service::Service;
+use crate::service::context::Context;
+use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::read::fetch::rotation::Filled;
+use crate::service::read::fetch::{Cursor, Reading, beyond, is_beyond, nobody};
+use crate::service::read::reader::{Identity, RENEW_EVERY, ReaderSession, STANDBY_PAUSE, is_gone};
+use crate::service::topics::Topic;
+use pubsub_core::filter::Filter;
+use pubsub_core::ids::{BrokerId, TopicId, TopicPartition};
+use pubsub_core::peer::Start;
+use pubsub_core::position::Position;
+use pubsub_core::selector::Selector;
+use starts::SelectedReader;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::Instant;
+use topic::OneTopic;
+
+/// What a poll reads.
+pub(crate) enum Source {
+    Topic(OneTopic),
+    /// The topics that match, and where to start in those that matched when the reader began.
+    Selector(Selector, Start),
+}
+
+/// The parameters of a poll.
+pub(crate) struct PollOptions {
+    pub(crate) source: Source,
+    /// Where the previous poll of a selector ended.
+    pub(crate) position: Option<Position>,
+    pub(crate) who: Identity,
+    /// Empty unless the reader has neither a group nor a consumer id.
+    pub(crate) filter: Filter,
+    pub(crate) records_max: u32,
+    pub(crate) bytes_max: usize,
+    pub(crate) timeout: Duration,
+    pub(crate) prefer: Option<BrokerId>,
+}
+
+/// What a poll reads, until it selects its topics again.
+#[derive(Default)]
+pub(crate) struct Assignment {
+    cursors: Vec<Cursor>,
+    pub(crate) member_epochs: BTreeMap<TopicId, u64>,
+    /// Why a topic, or one of its partitions, has no cursor.
+    pub(crate) errors: BTreeMap<TopicId, ServiceError>,
+}
+
+/// A poll in progress, and then its result.
+pub(crate) struct Poll<'a> {
+    session: ReaderSession<'a>,
+    wanted: &'a PollOptions,
+    deadline: Instant,
+    /// The version of the metadata in which a selector matched `topics`.
+    version: u64,
+    pub(crate) topics: Vec<Topic>,
+    pub(crate) assignment: Assignment,
+    /// With a selector, the reader's position before the returned records.
+    pub(crate) position: Option<Position>,
+}
+
+impl<'a> Poll<'a> {
+    pub(crate) fn new(service: &'a Service, cx: &'a Context, wanted: &'a PollOptions) -> Self {
+        Self {
+            session: ReaderSession::new(service, cx, &wanted.who),
+            wanted,
+            deadline: Instant::now() + wanted.timeout,
+            version: 0,
+            topics: Vec::new(),
+            assignment: Assignment::default(),
+            position: wanted.position.clone(),
+        }
+    }
+
+    /// Waits until there are records that the reader has not read yet, and returns them.
+    pub(crate) async fn run(&mut self) -> ServiceResult<Filled> {
+        let service = self.session.service;
+        if let Source::Topic(one) = &self.wanted.source {
+            self.topics.push(one.find(self.session).await?);
+        }
+
+        loop {
+            if let Err(error) = self.assign().await {
+                return self.without_assignment(error);
+            }
+
+            let until = self.wait_end();
+            let filled = tokio::select! {
+                biased;
+                read = self.read(until) => read?,
+                () = self.await_other_topics(until) => continue,
+            };
+            check_offsets(&self.topics, &filled)?;
+            if let Some(position) = &mut self.position {
+                for (cursor, page) in &filled.pages {
+                    position.set(cursor.at.topic, page.partition, Some(page.from));
+                }
+                note_failures(&mut self.assignment, &filled);
+            }
+
+            let now = Instant::now();
+            let has_records = filled.pages.iter().any(|(_, page)| !page.is_empty());
+            // A scan returns even without a match, because its reader needs to know where it stopped.
+            let is_scan_spent =
+                !self.wanted.filter.is_empty() && !filled.pages.is_empty() && now < until;
+            if has_records || is_scan_spent || now >= self.deadline || service.is_stopping() {
+                return Ok(filled);
+            }
+        }
+    }
+
+    /// Joins or renews, and determines where to read.
+    async fn assign(&mut self) -> ServiceResult<()> {
+        let Self {
+            session, deadline, ..
+        } = *self;
+        match &self.wanted.source {
+            Source::Topic(one) => {
+                self.assignment.cursors = one.cursors(session, &self.topics[0], deadline).await?;
+            }
+            Source::Selector(selector, from) => {
+                let selection = session.select(selector).await?;
+                let mut position = self.position.clone().unwrap_or_default();
+                selection.inherit(&mut position);
+                (self.topics, self.version) = (selection.topics, selection.version);
+
+                let reader = SelectedReader {
+                    session,
+                    selector,
+                    from: *from,
+                    deadline,
+                };
+                let is_first = self.position.is_none();
+                let assigned = reader.assign(&self.topics, self.version, &mut position, is_first);
+                self.assignment = Box::pin(assigned).await?;
+                self.position = Some(position);
+            }
+        }
+        Ok(())
+    }
+
+    /// A stopping broker responds without records, and the reader continues at another. A reader of
+    /// a selector needs a position for that, or it would lose its start.
+    fn without_assignment(&mut self, error: ServiceError) -> ServiceResult<Filled> {
+        let has_start = matches!(self.wanted.source, Source::Topic(_)) || self.position.is_some();
+        let is_stopping = error.0.status == 503 && self.session.service.is_stopping();
+        if !is_stopping || !has_start || self.topics.is_empty() {
+            return Err(error);
+        }
+
+        let errors = self.topics.iter().map(|topic| (topic.id, error.clone()));
+        self.assignment.errors = errors.collect();
+        Ok(Filled::default())
+    }
+
+    /// Returns when to stop waiting for records, in order to renew the session or to try again for
+    /// partitions that the reader does not have.
+    fn wait_end(&self) -> Instant {
+        let is_standby = self.assignment.cursors.is_empty() && !self.topics.is_empty();
+        let pause = if is_standby || !self.assignment.errors.is_empty() {
+            STANDBY_PAUSE
+        } else if self.wanted.who.reader.group().is_some() {
+            RENEW_EVERY
+        } else {
+            return self.deadline;
+        };
+        self.deadline.min(Instant::now() + pause)
+    }
+
+    async fn read(&self, until: Instant) -> ServiceResult<Filled> {
+        let Self {
+            session, wanted, ..
+        } = *self;
+        let cursors = self.assignment.cursors.clone();
+        if cursors.is_empty() {
+            session.pause(until).await;
+            return Ok(Filled::default());
+        }
+
+        let reading = Reading {
+            prefer: wanted.prefer,
+            newest: wanted.prefer.is_none(),
+            ..session.reading(&self.topics, (wanted.records_max, wanted.bytes_max))
+        };
+        match reading.scan(cursors, &wanted.filter, until).await {
+            Err(error) if is_gone(&error) && matches!(wanted.source, Source::Selector(..)) => {
+                session
+                    .pause(until.min(Instant::now() + STANDBY_PAUSE))
+                    .await;
+                Ok(Filled::default())
+            }
+            read => read,
+        }
+    }
+
+    /// Returns when the selector matches other topics or partitions. Never returns after `until`,
+    /// so that it cannot cancel a read that is about to end.
+    async fn await_other_topics(&self, until: Instant) {
+        let Source::Selector(selector, _) = &self.wanted.source else {
+            return std::future::pending().await;
+        };
+        let service = self.session.service;
+        let known = shape(&self.topics);
+        let mut version = self.version;
+        loop {
+            service.await_image_after(version, until).await;
+            if Instant::now() >= until || service.is_stopping() {
+                return std::future::pending().await;
+            }
+
+            match self.session.select(selector).await {
+                Ok(selection) if shape(&selection.topics) == known => version = selection.version,
+                Ok(_) | Err(_) => return,
+            }
+        }
+    }
+}
+
+/// Returns each topic's id and number of partitions.
+fn shape(topics: &[Topic]) -> Vec<(TopicId, u32)> {
+    let shape_of = |topic: &Topic| (topic.id, topic.partitions());
+    topics.iter().map(shape_of).collect()
+}
+
+/// Rejects a position that is far past the end of a partition.
+fn check_offsets(topics: &[Topic], filled: &Filled) -> ServiceResult<()> {
+    for (cursor, page) in &filled.pages {
+        if is_beyond(page.from, page.log_end)
+            && let Some(topic) = topics.iter().find(|topic| topic.id == cursor.at.topic)
+        {
+            return Err(beyond(&topic.name, page.partition, page.from, page.log_end));
+        }
+    }
+    Ok(())
+}
+
+/// Records an error for each topic with an assigned partition that was not read.
+fn note_failures(assignment: &mut Assignment, filled: &Filled) {
+    for (cursor, error) in &filled.failed {
+        assignment.errors.insert(cursor.at.topic, error.clone());
+    }
+
+    let pages = filled.pages.iter();
+    let read: BTreeSet<TopicPartition> = pages.map(|(cursor, _)| cursor.at).collect();
+    for cursor in &assignment.cursors {
+        if !read.contains(&cursor.at) {
+            let error = assignment.errors.entry(cursor.at.topic);
+            error.or_insert_with(|| nobody(cursor.at.partition));
+        }
+    }
+}

@@ -1,0 +1,329 @@
+//! The main loop of a record stream to one client. It produces one chunk of events at a time, at
+//! the rate at which the client consumes them.
+//!
+//! A stream without stored offsets takes its records from the shared tails while it is near the end
+//! of its topics. Any other stream reads from the log, renews its membership and commits offsets.
+
+mod at_tail;
+mod from_log;
+pub(crate) mod lanes;
+mod member;
+
+use crate::service::Service;
+use crate::service::context::Context;
+use crate::service::error::ServiceResult;
+use crate::service::limits::memory::Lease;
+use crate::service::read::fetch::rotation::Filled;
+use crate::service::read::fetch::{beyond, is_beyond};
+use crate::service::read::reader::{Identity, ReaderSession};
+use crate::service::read::tails::Encode;
+use crate::service::topics::Topic;
+use at_tail::AtTail;
+use from_log::LastRead;
+use lanes::{Lane, Lanes};
+use pubsub_core::filter::Filter;
+use pubsub_core::group::Reader;
+use pubsub_core::group::selectors::Matches;
+use pubsub_core::group::stream::{Commits, EventId, Rebalanced};
+use pubsub_core::ids::TopicPartition;
+use pubsub_core::limits::PUBLISH_TIMEOUT_MS_DEFAULT;
+use pubsub_core::peer::Start;
+use pubsub_core::position::Position;
+use pubsub_core::quota::Rate;
+use pubsub_core::selector::Selector;
+use pubsub_core::tail::Entry;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The interval between control events, in milliseconds. A control event informs the client of its
+/// current offsets. The interval is random, so that streams that were opened together drift apart.
+const CONTROL_EVERY_MS: RangeInclusive<u64> = 4_500..=5_000;
+/// The delay before the first control event, in milliseconds.
+const FIRST_CONTROL_MS: RangeInclusive<u64> = 2_500..=5_000;
+/// The interval between control events while sent records are waiting to be committed
+/// automatically. A record counts as processed only after the client's connection has accepted a
+/// later event. Sending the next control event sooner therefore speeds up the commit.
+const CONTROL_SOON: Duration = Duration::from_millis(1_000);
+/// The timeout for joining the consumer group when a stream is opened. It is long enough for a
+/// failed coordinator to be replaced.
+const OPEN_WAIT: Duration = Duration::from_millis(PUBLISH_TIMEOUT_MS_DEFAULT);
+
+/// What a stream reads, and the id of the last event that its client received.
+pub(crate) enum Source {
+    Topic(Topic, Option<EventId>),
+    Selector(Selector, Option<Position>),
+}
+
+/// The parameters of a stream.
+pub(crate) struct StreamOptions {
+    pub(crate) who: Identity,
+    /// Restricts the stream to this partition. If `None`, it covers all partitions that the reader
+    /// may read.
+    pub(crate) only: Option<u32>,
+    pub(crate) start: Start,
+    pub(crate) commits: Commits,
+    pub(crate) filter: Arc<Filter>,
+    /// The limits for one chunk, which is a group of events that are written to the client
+    /// together. The first value is the maximum number of records. The second is the approximate
+    /// maximum number of bytes.
+    pub(crate) limits: (u32, usize),
+    /// Encodes the records of [`Event::Shared`].
+    pub(crate) encode: Encode,
+}
+
+/// The next event to send to a stream's client. For records, the caller must update
+/// [`Follower::lanes`] with those that it sends.
+pub(crate) enum Event {
+    /// There is nothing to send yet.
+    Nothing,
+    /// A member's partitions have changed in these lanes.
+    Rebalance(Vec<(usize, Rebalanced)>),
+    /// A `control` event is due. That event periodically reports to the client its current offsets
+    /// in each partition.
+    Control,
+    /// The result of a read: pages of records, each from one partition. The pages may be empty. The
+    /// caller must apply the filter, and may stop before the end.
+    Records(Filled),
+    /// Matching records of one lane from a shared tail. The caller must send all of them.
+    Shared {
+        lane: usize,
+        entries: Vec<Arc<Entry>>,
+        /// The memory for a chunk that is too large to be sent without a reservation.
+        lease: Option<Lease>,
+    },
+}
+
+/// The state of one stream.
+pub(crate) struct Follower {
+    service: Service,
+    cx: Context,
+    pub(crate) wanted: StreamOptions,
+    pub(crate) lanes: Lanes,
+    /// The stream's subscriptions while it takes its records from the shared tails.
+    at_tail: Option<AtTail>,
+    /// The stream does not try to subscribe to the tails before this time.
+    subscribe_at: Instant,
+    last_read: LastRead,
+    renew_at: Instant,
+    session_ends: Instant,
+    /// When the stream last wrote a chunk of events to its client.
+    pub(crate) written_at: Instant,
+    /// When the next regular control event is due.
+    control_at: Instant,
+}
+
+impl Follower {
+    /// Opens a stream: joins the reader's group, if any, and resolves the start offsets. Also
+    /// returns the lanes in which the reader has got partitions.
+    ///
+    /// # Errors
+    /// 401 or 403 if the caller is not authorized. 422 if the start offset is far past the end of
+    /// the log. 404, 409 or 503 if joining fails; see [`Self::ask`].
+    pub(crate) async fn open(
+        service: Service,
+        source: Source,
+        wanted: StreamOptions,
+        cx: Context,
+    ) -> ServiceResult<(Box<Self>, Vec<(usize, Rebalanced)>)> {
+        let lanes = match source {
+            Source::Topic(topic, resumed) => {
+                cx.may_consume(topic.name.as_str(), wanted.who.reader.group())?;
+                if resumed.is_none() {
+                    check_start(&service, &topic, &wanted).await?;
+                }
+                Lanes::of_topic(topic, resumed, &wanted)
+            }
+            Source::Selector(selector, resumed) => {
+                select_first(&service, &cx, selector, resumed, &wanted).await?
+            }
+        };
+
+        let now = Instant::now();
+        let mut follower = Box::new(Self {
+            service,
+            cx,
+            wanted,
+            lanes,
+            at_tail: None,
+            subscribe_at: now,
+            last_read: LastRead::None,
+            renew_at: now,
+            session_ends: now + OPEN_WAIT,
+            written_at: now,
+            control_at: after(FIRST_CONTROL_MS),
+        });
+        if follower.service.is_excluded() {
+            follower.require_contact()?;
+        }
+
+        let changes = follower.join().await?;
+        follower.begin().await;
+
+        // From now on, joining a new topic must not take the name back from a newer instance.
+        if follower.is_member() {
+            follower.wanted.who.member_epoch.get_or_insert_default();
+        }
+        Ok((follower, changes))
+    }
+
+    fn session(&self) -> ReaderSession<'_> {
+        ReaderSession::new(&self.service, &self.cx, &self.wanted.who)
+    }
+
+    pub(crate) fn is_member(&self) -> bool {
+        matches!(self.wanted.who.reader, Reader::Group(_))
+    }
+
+    /// Counts the bytes of a lane's delivered or scanned records against the reader's quota.
+    pub(crate) fn charge(&self, lane: usize, bytes: usize) {
+        let topic = self.lanes[lane].topic.name.as_str();
+        self.service.charge(&self.cx, topic, Rate::Read, bytes);
+    }
+
+    /// Returns the next event, or `None` when the broker stops. Call [`Self::idle`] before each call.
+    ///
+    /// The rarer steps are boxed, so that an idle stream does not hold the memory for them.
+    ///
+    /// # Errors
+    /// Any error ends the stream.
+    pub(crate) async fn next(&mut self) -> ServiceResult<Option<Event>> {
+        // The tails close when the broker stops. Deliveries skip this check, which takes a lock.
+        let is_delivery = self.at_tail.as_ref().is_some_and(AtTail::may_have_records);
+        if !is_delivery && self.service.is_stopping() {
+            return Ok(None);
+        }
+        if self.must_select_again() {
+            Box::pin(self.select_again()).await?;
+        }
+        self.authorize()?;
+
+        if self.at_tail.is_none() {
+            return Box::pin(self.next_from_log()).await.map(Some);
+        }
+        if self.is_control_due() {
+            return self.control().map(Some);
+        }
+        self.next_from_tails().await.map(Some)
+    }
+
+    fn authorize(&self) -> ServiceResult<()> {
+        let group = self.wanted.who.reader.group();
+        if self.lanes.is_empty() {
+            return self.session().may_select();
+        }
+
+        let mut lanes = self.lanes.iter();
+        lanes.try_for_each(|lane| self.cx.may_consume(lane.topic.name.as_str(), group))
+    }
+
+    fn must_select_again(&self) -> bool {
+        self.lanes.selected().is_some_and(|selected| {
+            let image = self.service.broker.image();
+            image.is_some_and(|image| Some(image.at.version) != selected.version)
+                || self.authorize().is_err()
+        })
+    }
+
+    /// Adds the topics that have started to match the stream's selector, and drops those that no
+    /// longer do.
+    async fn select_again(&mut self) -> ServiceResult<()> {
+        let Some(selected) = self.lanes.selected() else {
+            return Ok(());
+        };
+        let selection = self.session().select(&selected.selector).await?;
+
+        if !self.lanes.have_layout_of(&selection.topics) {
+            self.leave_tails();
+            self.renew_at = Instant::now();
+        }
+        self.lanes.select(selection, self.wanted.commits)
+    }
+
+    fn next_control_at(&self) -> Instant {
+        let is_waiting = |lane: &Lane| lane.stream.is_waiting_to_finish();
+        if self.wanted.commits == Commits::Auto && self.lanes.iter().any(is_waiting) {
+            self.control_at.min(self.written_at + CONTROL_SOON)
+        } else {
+            self.control_at
+        }
+    }
+
+    fn is_control_due(&self) -> bool {
+        Instant::now() >= self.next_control_at()
+    }
+
+    fn control(&mut self) -> ServiceResult<Event> {
+        self.require_contact()?;
+        self.note_progress_at_tails();
+        self.control_at = after(CONTROL_EVERY_MS);
+
+        // A new grant can take effect later than the metadata that holds it.
+        self.lanes.outdate_selection();
+        Ok(Event::Control)
+    }
+
+    /// Fails if this broker is cut off from the cluster, so that the stream ends. Otherwise the
+    /// stream would stay open without delivering new records, and would wrongly report that the
+    /// client has no lag.
+    fn require_contact(&self) -> ServiceResult<()> {
+        let only = self.wanted.only;
+        let partitions = self.lanes.iter().flat_map(|lane| lane.partitions(only));
+        self.service.require_contact(&self.cx, partitions)
+    }
+}
+
+fn after(milliseconds: RangeInclusive<u64>) -> Instant {
+    Instant::now() + Duration::from_millis(rand::random_range(milliseconds))
+}
+
+/// Rejects a start offset that is far past the end of the log.
+async fn check_start(
+    service: &Service,
+    topic: &Topic,
+    wanted: &StreamOptions,
+) -> ServiceResult<()> {
+    // An offset that is acceptable for an empty log is acceptable for any log.
+    if let (Start::Offset(offset), Commits::Never) = (wanted.start, wanted.commits)
+        && is_beyond(offset, 0)
+    {
+        let partition = wanted.only.unwrap_or_default();
+        let at = TopicPartition {
+            topic: topic.id,
+            partition,
+        };
+
+        let end = service
+            .end_of(topic, at, |end| !is_beyond(offset, end))
+            .await?;
+        if is_beyond(offset, end) {
+            return Err(beyond(&topic.name, partition, offset, end));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the lanes with which a stream of a selector starts.
+async fn select_first(
+    service: &Service,
+    cx: &Context,
+    selector: Selector,
+    resumed: Option<Position>,
+    wanted: &StreamOptions,
+) -> ServiceResult<Lanes> {
+    let reader = &wanted.who.reader;
+    let session = ReaderSession::new(service, cx, &wanted.who);
+    let selection = session.select(&selector).await?;
+    let topics = &selection.topics;
+
+    let first_topics = match reader {
+        _ if wanted.start == Start::Earliest => Matches::new(),
+        Reader::Anonymous if resumed.is_some() => Matches::new(),
+        _ => service.first_matches(cx, reader, &selector, topics).await?,
+    };
+
+    let mut lanes = Lanes::of_selector(selector, resumed.unwrap_or_default(), first_topics);
+    lanes.select(selection, wanted.commits)?;
+    Ok(lanes)
+}

@@ -1,0 +1,267 @@
+//! The topics of one stream, with its progress in each, and the event ids that describe it.
+
+use super::StreamOptions;
+use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::read::selection::Selection;
+use crate::service::topics::Topic;
+use pubsub_core::group::Reader;
+use pubsub_core::group::selectors::Matches;
+use pubsub_core::group::stream::{Commits, EventId, Stream};
+use pubsub_core::ids::{Offset, TopicId, TopicPartition};
+use pubsub_core::position::{Position, Resume};
+use pubsub_core::selector::Selector;
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::ops::{Deref, DerefMut};
+
+/// The maximum number of partitions in the event id of a selector's stream. Every event repeats the
+/// id, and proxies limit the size of the header that carries it back.
+const ID_PARTITIONS_MAX: usize = 128;
+/// This many partitions need about as much memory as an idle stream.
+const PARTITIONS_PER_SLOT: usize = 64;
+/// A topic needs about as much memory as this many partitions.
+const PARTITIONS_PER_TOPIC: usize = 8;
+
+/// One topic of a stream.
+pub(crate) struct Lane {
+    pub(crate) topic: Topic,
+    pub(crate) stream: Stream,
+    pub(crate) high_watermarks: BTreeMap<u32, Offset>,
+}
+
+impl Lane {
+    pub(crate) fn new(topic: Topic, stream: Stream) -> Self {
+        Self {
+            topic,
+            stream,
+            high_watermarks: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the partitions that the lane reads, or all that it may read if it has none yet.
+    pub(super) fn partitions(&self, only: Option<u32>) -> impl Iterator<Item = TopicPartition> {
+        let placed = self.positions().into_iter().map(|(partition, _)| partition);
+        let mut partitions: Vec<u32> = placed.chain(self.stream.unplaced()).collect();
+        if partitions.is_empty() {
+            partitions = only.map_or_else(|| (0..self.topic.partitions()).collect(), |it| vec![it]);
+        }
+
+        let topic = self.topic.id;
+        let partitions = partitions.into_iter();
+        partitions.map(move |partition| TopicPartition { topic, partition })
+    }
+
+    /// Returns each partition that the lane reads, with its next offset.
+    pub(super) fn positions(&self) -> Vec<(u32, Offset)> {
+        let cursors = self.stream.cursors().into_iter();
+        cursors.map(|(number, next, _)| (number, next)).collect()
+    }
+}
+
+/// What a stream of a selector knows in addition to its lanes.
+pub(super) struct Selected {
+    pub(super) selector: Selector,
+    /// The version of the metadata in which the lanes were selected, or `None` if they must be
+    /// selected again.
+    pub(super) version: Option<u64>,
+    /// The position at which the client resumed. It may have topics that this broker does not know.
+    resumed: Position,
+    /// The partitions to which `from` applies. All others are read from their start.
+    first_topics: Matches,
+}
+
+impl Selected {
+    fn open_lane(&self, topic: Topic, commits: Commits) -> Lane {
+        let starts = (0..).map(|partition| (partition, self.resumed.start(topic.id, partition)));
+
+        let mut known_partitions = 0;
+        let mut last_received = BTreeMap::new();
+        for (partition, start) in starts.take_while(|(_, start)| *start != Resume::New) {
+            known_partitions = partition + 1;
+            if let Resume::At(next) = start {
+                last_received.insert(partition, i64::try_from(next).unwrap_or(i64::MAX) - 1);
+            }
+        }
+
+        // `from` applies to this many partitions, and the others are read from their start.
+        let partitions = match (self.first_topics.get(&topic.id).copied(), commits) {
+            (Some(first), _) if known_partitions == 0 => first,
+            (Some(first), _) => first.min(known_partitions),
+            (None, Commits::Never) => known_partitions,
+            (None, Commits::Auto | Commits::Manual) => 0,
+        };
+        let stream = Stream::new(topic.id, partitions, commits, last_received);
+        Lane::new(topic, stream)
+    }
+}
+
+/// The lanes of a stream. A stream of one topic has exactly one.
+pub(crate) struct Lanes {
+    lanes: Vec<Lane>,
+    selected: Option<Box<Selected>>,
+}
+
+impl From<Lane> for Lanes {
+    fn from(lane: Lane) -> Self {
+        Self {
+            lanes: vec![lane],
+            selected: None,
+        }
+    }
+}
+
+impl Lanes {
+    pub(super) fn of_topic(topic: Topic, mut id: Option<EventId>, wanted: &StreamOptions) -> Self {
+        if let (Some(id), Some(inherited)) = (&mut id, &topic.entry.mirroring.inherited) {
+            id.inherit(topic.id, inherited);
+        }
+
+        let counted = id.as_ref().and_then(|id| id.partitions_of(topic.id));
+        let mut resumed = id
+            .map(|id| id.places_in(topic.id, topic.partitions()))
+            .unwrap_or_default();
+        resumed.retain(|partition, _| wanted.only.is_none_or(|only| only == *partition));
+
+        // Determine how many partitions the topic had when the client received its last event. If
+        // the reader has no group and reads all partitions, the event id lists every partition that
+        // existed then. The count is therefore the highest listed partition plus one.
+        let alone = !matches!(wanted.who.reader, Reader::Group(_)) && wanted.only.is_none();
+        let known = resumed
+            .last_key_value()
+            .filter(|_| alone)
+            .map(|(highest, _)| highest.saturating_add(1));
+        let partitions = counted.or(known).unwrap_or(topic.partitions());
+
+        let stream = Stream::new(topic.id, partitions, wanted.commits, resumed);
+        Lane::new(topic, stream).into()
+    }
+
+    /// Returns a selector's lanes, of which there are none before [`Self::select`].
+    pub(super) fn of_selector(
+        selector: Selector,
+        resumed: Position,
+        first_topics: Matches,
+    ) -> Self {
+        let selected = Selected {
+            selector,
+            version: None,
+            resumed,
+            first_topics,
+        };
+        Self {
+            lanes: Vec::new(),
+            selected: Some(Box::new(selected)),
+        }
+    }
+
+    pub(super) fn selected(&self) -> Option<&Selected> {
+        self.selected.as_deref()
+    }
+
+    /// Returns whether the stream has a selector, so that each record must name its topic.
+    pub(crate) fn has_selector(&self) -> bool {
+        self.selected.is_some()
+    }
+
+    pub(super) fn outdate_selection(&mut self) {
+        if let Some(selected) = &mut self.selected {
+            selected.version = None;
+        }
+    }
+
+    /// Returns whether the lanes have exactly these topics and their partitions.
+    pub(super) fn have_layout_of(&self, topics: &[Topic]) -> bool {
+        let layout = |topic: &Topic| (topic.id, topic.partitions());
+        let own = self.lanes.iter().map(|lane| layout(&lane.topic));
+        own.eq(topics.iter().map(layout))
+    }
+
+    /// Keeps the lanes of the selected topics, and opens those that are missing.
+    ///
+    /// # Errors
+    /// 422 if only event ids can hold the stream's position, and it has outgrown them.
+    pub(super) fn select(&mut self, selection: Selection, commits: Commits) -> ServiceResult<()> {
+        let Some(selected) = &mut self.selected else {
+            return Ok(());
+        };
+        selection.inherit(&mut selected.resumed);
+        let Selection { topics, version } = selection;
+
+        let partitions: usize = topics.iter().map(|it| it.entry.partitions.len()).sum();
+        if commits == Commits::Never && partitions > ID_PARTITIONS_MAX {
+            let msg = format!(
+                "{} matches {partitions} partitions, but an event id holds only \
+                 {ID_PARTITIONS_MAX}: add consumer_id, so that the broker stores the offsets",
+                selected.selector
+            );
+            let place = ["query", "topics"];
+            return Err(ServiceError::field("value_error", &place, msg));
+        }
+
+        let ids: Vec<TopicId> = topics.iter().map(|topic| topic.id).collect();
+        selected.resumed.retain_selected(version, &ids);
+        selected.version = Some(version);
+
+        let open = self.lanes.drain(..).map(|lane| (lane.topic.id, lane));
+        let mut open: BTreeMap<_, _> = open.collect();
+        for topic in topics {
+            let kept = open.remove(&topic.id);
+            let lane = kept.unwrap_or_else(|| selected.open_lane(topic, commits));
+            self.lanes.push(lane);
+        }
+        Ok(())
+    }
+
+    /// Returns the index of a topic's lane.
+    pub(crate) fn index_of(&self, topic: TopicId) -> Option<usize> {
+        self.lanes.iter().position(|lane| lane.topic.id == topic)
+    }
+
+    pub(super) fn partition_count(&self) -> usize {
+        let lanes = self.lanes.iter();
+        lanes.map(|lane| lane.topic.entry.partitions.len()).sum()
+    }
+
+    /// Returns how many streams this one counts as in the broker's limit, by the memory it needs.
+    pub(crate) fn weight(&self) -> usize {
+        let more_topics = self.lanes.len().saturating_sub(1);
+        1 + (self.partition_count() + more_topics * PARTITIONS_PER_TOPIC) / PARTITIONS_PER_SLOT
+    }
+
+    /// Writes the id of the next event. Writes nothing if the stream reads no partition, or if its
+    /// position is too large for an id.
+    pub(crate) fn write_id(&self, out: &mut String) {
+        let Some(selected) = &self.selected else {
+            return self.lanes[0].stream.write_id(out);
+        };
+        if self.partition_count() > ID_PARTITIONS_MAX {
+            return;
+        }
+
+        let mut position = selected.resumed.clone();
+        for Lane { topic, stream, .. } in &self.lanes {
+            for partition in 0..topic.partitions() {
+                let next = stream.next_offset(partition);
+                let is_known = position.start(topic.id, partition) != Resume::New;
+                if next.is_some() || is_known || !stream.is_newer(partition) {
+                    position.set(topic.id, partition, next);
+                }
+            }
+        }
+        write!(out, "{position}").expect("text can be written to memory");
+    }
+}
+
+impl Deref for Lanes {
+    type Target = [Lane];
+
+    fn deref(&self) -> &[Lane] {
+        &self.lanes
+    }
+}
+
+impl DerefMut for Lanes {
+    fn deref_mut(&mut self) -> &mut [Lane] {
+        &mut self.lanes
+    }
+}
