@@ -8,8 +8,6 @@ mod bootstrap;
 mod candidacy;
 mod catch_up;
 mod change;
-#[cfg(test)]
-mod cluster;
 mod controller;
 mod draft;
 mod drain;
@@ -38,12 +36,12 @@ mod register;
 mod risks;
 mod session;
 mod settings;
-#[cfg(test)]
-mod single_rules;
 mod state;
 mod status;
 mod successors;
 mod tenants;
+#[cfg(test)]
+mod tests;
 mod timing;
 mod tombstones;
 mod topics;

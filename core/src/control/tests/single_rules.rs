@@ -1,13 +1,13 @@
 //! Tests of individual control plane rules, as message exchanges with a single machine.
 #![allow(clippy::unwrap_used)]
 
-use super::fixture::b;
-use super::gossip::{GossipEntry, GossipMessage};
-use super::image::{Image, Op};
-use super::{
+use crate::Mono;
+use crate::control::fixture::b;
+use crate::control::gossip::{GossipEntry, GossipMessage};
+use crate::control::image::{Image, Op};
+use crate::control::{
     Action, Control, ControlConfig, Event, Hard, Input, fixture, may_have_outdated_brokers,
 };
-use crate::Mono;
 use crate::ids::{At, BrokerEpoch, BrokerId, ControllerEpoch, RunId, Start, StorageId};
 use crate::peer::messages::{ImageBody, Message, Registration};
 use crate::rules::Rules;
@@ -34,7 +34,7 @@ fn config() -> ControlConfig {
         api_base: "http://b2:8080".to_owned(),
         peer_base: "http://b2:9090".to_owned(),
         zone: None,
-        versions: super::VERSIONS,
+        versions: crate::control::VERSIONS,
         sealed: false,
         identity: false,
         kafka: None,
@@ -372,11 +372,11 @@ fn a_candidate_on_an_older_copy_of_its_volume_gets_no_promise() {
 #[test]
 fn a_program_that_can_t_read_the_cluster_s_metadata_says_so_and_stops() {
     let mut image = fixture::image(3);
-    image.feature_level = super::VERSIONS.1 + 1;
+    image.feature_level = crate::control::VERSIONS.1 + 1;
     let mut machine = Control::new(START, hard(Some(image)), config());
     let actions = machine.step(START, Input::Tick);
     assert!(
-        matches!(&actions[..], [Action::Halt { reason }] if reason.contains(&format!("feature level {}", super::VERSIONS.1 + 1))),
+        matches!(&actions[..], [Action::Halt { reason }] if reason.contains(&format!("feature level {}", crate::control::VERSIONS.1 + 1))),
         "{actions:?}"
     );
 }
@@ -853,7 +853,7 @@ fn a_suspended_controller_refuses_a_new_volume_only_if_the_old_process_answers()
         storage_ok: true,
         needs_level: 0,
     };
-    let mut request = register(3, NEW_RUN, super::VERSIONS.1);
+    let mut request = register(3, NEW_RUN, crate::control::VERSIONS.1);
     if let Message::Register(registration) = &mut request {
         registration.storage_id = fixture::storage(99);
     }

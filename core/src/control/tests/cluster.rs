@@ -8,13 +8,13 @@ mod growth;
 mod risks;
 mod scenarios;
 
-use super::fixture::b;
-use super::image::{BrokerState, Image, ImageHash, StoredConfig};
-use super::{
+use crate::Mono;
+use crate::control::fixture::b;
+use crate::control::image::{BrokerState, Image, ImageHash, StoredConfig};
+use crate::control::{
     Action, Command, CommittedChange, Control, ControlConfig, Event, Hard, Input, Refusal, Ticket,
     fixture,
 };
-use crate::Mono;
 use crate::ids::{
     At, BrokerId, ControllerEpoch, RunId, StorageId, TopicId, TopicName, TopicPartition,
 };
@@ -93,7 +93,7 @@ impl Cluster {
             newest: None,
             holders: BTreeMap::new(),
             rules: Rules::default(),
-            versions: super::VERSIONS,
+            versions: crate::control::VERSIONS,
             busy: BTreeSet::new(),
         }
     }

@@ -1,0 +1,4 @@
+//! Tests of the whole control machine.
+
+mod cluster;
+mod single_rules;
