@@ -35,14 +35,12 @@ use futures::future::BoxFuture;
 use http::{HeaderName, HeaderValue, Method, Version, header};
 use hyper::body::Incoming;
 use pubsub_core::ids::{BrokerId, ClusterId, TopicId};
-use pubsub_core::wire::client::{
-    BROKER_HEADER, FORWARDED_HEADER, REQUEST_ID_HEADER, TOPIC_ID_HEADER,
-};
+use pubsub_core::wire::client::TOPIC_ID_HEADER;
 use route::{Matched, RouteIndex, router};
 use serve::leased::{lease_late, unleased_bytes};
 pub use serve::origin::Origins;
 use serve::requests::{PUBLISH, Requests};
-use serve::{App, Call, Segments, cluster_id, dots, error, origin};
+use serve::{App, Call, Segments, cluster_id, dots, error, headers, origin};
 use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
@@ -313,7 +311,7 @@ impl Stamp {
                 .ok()
                 .map(TopicId)
         };
-        let routing = if headers.contains_key(FORWARDED_HEADER) {
+        let routing = if headers.contains_key(&headers::FORWARDED) {
             Routing::Forwarded(topic())
         } else {
             Routing::Anywhere
@@ -338,7 +336,7 @@ impl Stamp {
         let started = Instant::now();
         let given = request
             .headers()
-            .get(REQUEST_ID_HEADER)
+            .get(&headers::REQUEST_ID)
             .filter(|id| is_request_id(id))
             .cloned();
         let mut id = given.unwrap_or_else(|| self.ids.make());
@@ -397,13 +395,13 @@ impl Stamp {
         // An id never repeats, so it would only evict useful entries from the table.
         id.set_sensitive(true);
         let headers = response.headers_mut();
-        headers.insert(HeaderName::from_static(REQUEST_ID_HEADER), id);
+        headers.insert(&headers::REQUEST_ID, id);
         // If this broker did not know its cluster id when the request arrived, look again. The
         // broker may have joined its cluster in the meantime.
         if let Some(cluster) = cluster.or_else(|| *self.cluster.borrow()) {
             cluster_id::add(headers, cluster);
         }
-        headers.insert(HeaderName::from_static(BROKER_HEADER), self.broker.clone());
+        headers.insert(&headers::BROKER, self.broker.clone());
         response
     }
 
@@ -445,6 +443,7 @@ mod tests {
     use http::StatusCode;
     use http_body_util::BodyExt;
     use pubsub_core::wire::client::FORWARDED_HEADER;
+    use pubsub_core::wire::client::{BROKER_HEADER, REQUEST_ID_HEADER};
 
     fn wrapped() -> Router {
         async fn panics() {

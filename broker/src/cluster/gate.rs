@@ -3,7 +3,7 @@
 
 use pubsub_core::ids::{LeaderEpoch, TopicPartition};
 use pubsub_core::peer::messages::Pause;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -30,8 +30,8 @@ pub(crate) struct Gate(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    in_flight: HashMap<TopicPartition, usize>,
-    paused: HashMap<TopicPartition, (LeaderEpoch, Instant)>,
+    in_flight: BTreeMap<TopicPartition, usize>,
+    paused: BTreeMap<TopicPartition, (LeaderEpoch, Instant)>,
     /// If set, publishes to all partitions are rejected until this time.
     closed_until: Option<Instant>,
 }

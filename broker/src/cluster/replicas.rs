@@ -563,6 +563,10 @@ impl ReplicasTask {
         if appended {
             let now_ms = crate::clock::trusted_ms();
             self.step(Input::Flush { now_ms }).await?;
+
+            // A task that waits for its inbox runs as soon as one publisher wakes it, and would flush
+            // each record alone. Letting the other ready tasks run first merges their records.
+            tokio::task::yield_now().await;
         }
         Ok(())
     }

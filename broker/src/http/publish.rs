@@ -17,6 +17,7 @@ mod trace;
 
 use crate::http::publish::json::NewRecord;
 use crate::http::publish::lines::Lines;
+use crate::http::serve::headers::LEADER_EPOCH;
 use crate::http::serve::{App, Call, Segments};
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, partly, unavailable};
@@ -27,20 +28,23 @@ use axum::response::{IntoResponse, Response};
 use body::{Body, expansion, producer, read};
 use futures::future::join_all;
 use http::HeaderValue;
+use http::header::CONTENT_TYPE;
 use options::{PublishOptions, wanted};
 use pieces::push;
 use pubsub_core::dedup::{Claim, Layout};
 use pubsub_core::feature::Feature;
+use pubsub_core::ids::LeaderEpoch;
 use pubsub_core::limits::PRODUCER_BATCHES_MAX;
 use pubsub_core::partition::Appended;
 use pubsub_core::quota::Rate;
 use pubsub_core::record::{Batch, BatchBuilder, Producer};
 use pubsub_core::wire::client::{
-    EXPECTED_OFFSET_HEADER, LEADER_EPOCH_HEADER, PRODUCER_ID_HEADER, PRODUCER_SEQ_HEADER, Placed,
-    Published, PublishedBatch, PublishedMany,
+    EXPECTED_OFFSET_HEADER, PRODUCER_ID_HEADER, PRODUCER_SEQ_HEADER, Placed, Published,
+    PublishedBatch, PublishedMany,
 };
 use pubsub_core::wire::delayed::Scheduled;
 use pubsub_core::wire::error::Problem;
+use serde::Serialize;
 use tokio::time::Instant;
 use trace::Trace;
 
@@ -200,6 +204,19 @@ pub(crate) async fn publish(
     }
 }
 
+/// Builds the most frequent response, with less work than `axum::Json`.
+fn acknowledgement(epoch: LeaderEpoch, published: &impl Serialize) -> Response {
+    let body = serde_json::to_vec(published).expect("plain data");
+    let mut response = Response::new(body.into());
+    let headers = response.headers_mut();
+    headers.insert(
+        CONTENT_TYPE,
+        const { HeaderValue::from_static("application/json") },
+    );
+    headers.insert(&LEADER_EPOCH, HeaderValue::from(epoch.0));
+    response
+}
+
 /// The state of one publish request.
 #[derive(Clone, Copy)]
 struct Publish<'a> {
@@ -243,11 +260,7 @@ impl Publish<'_> {
             isr: appended.isr,
             duplicate: appended.duplicate,
         };
-        Ok((
-            [(LEADER_EPOCH_HEADER, HeaderValue::from(epoch.0))],
-            axum::Json(published),
-        )
-            .into_response())
+        Ok(acknowledgement(epoch, &published))
     }
 
     async fn batch(&self, batch: Batch) -> ServiceResult<Response> {
@@ -274,11 +287,7 @@ impl Publish<'_> {
             isr: appended.isr,
             duplicate: appended.duplicate,
         };
-        Ok((
-            [(LEADER_EPOCH_HEADER, HeaderValue::from(epoch.0))],
-            axum::Json(published),
-        )
-            .into_response())
+        Ok(acknowledgement(epoch, &published))
     }
 
     async fn many(&self, records: Vec<NewRecord<'_>>) -> ServiceResult<Response> {

@@ -6,6 +6,7 @@ pub(crate) mod cluster_id;
 pub(crate) mod dots;
 mod encoding;
 pub(crate) mod error;
+pub(crate) mod headers;
 pub(crate) mod json;
 pub(crate) mod leased;
 pub(crate) mod names;

@@ -3,6 +3,7 @@
 use crate::http::publish::json::{JsonBody, NewRecord, check_batch, excess, read_json};
 use crate::http::publish::lines::Lines;
 use crate::http::serve::call::{header_text, without_mark};
+use crate::http::serve::headers::{PRODUCER_EPOCH, PRODUCER_ID, PRODUCER_SEQ};
 use crate::service::error::{ServiceError, ServiceResult};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
@@ -10,10 +11,7 @@ use pubsub_core::control::image::StoredConfig;
 use pubsub_core::ids::TopicName;
 use pubsub_core::limits::RECORD_BYTES_MAX;
 use pubsub_core::record::{Batch, BatchError, Producer, ValueKind, check_record_size};
-use pubsub_core::wire::client::{
-    BATCH_MEDIA_TYPE, KEY_HEADER, NDJSON, PRODUCER_EPOCH_HEADER, PRODUCER_ID_HEADER,
-    PRODUCER_SEQ_HEADER, RECORD_HEADER_PREFIX,
-};
+use pubsub_core::wire::client::{BATCH_MEDIA_TYPE, KEY_HEADER, NDJSON, RECORD_HEADER_PREFIX};
 use pubsub_core::wire::error::ProblemCode;
 use serde_json::value::{RawValue, to_raw_value};
 use std::borrow::Cow;
@@ -86,18 +84,14 @@ impl Body<'_> {
 /// 422 if one of the headers is invalid, or is missing while another is present. The error names
 /// that header.
 pub(super) fn producer(headers: &HeaderMap) -> ServiceResult<Option<Producer>> {
-    const NAMES: [&str; 3] = [
-        PRODUCER_ID_HEADER,
-        PRODUCER_EPOCH_HEADER,
-        PRODUCER_SEQ_HEADER,
-    ];
+    let names = [&PRODUCER_ID, &PRODUCER_EPOCH, &PRODUCER_SEQ];
     let [id, epoch, sequence] =
-        NAMES.map(|name| headers.get(name).map(|value| value.to_str().ok()));
+        names.map(|name| headers.get(name).map(|value| value.to_str().ok()));
     if [id, epoch, sequence].iter().all(Option::is_none) {
         return Ok(None);
     }
     let fault = |index: usize, msg: &str| {
-        ServiceError::field("value_error", &["header", NAMES[index]], msg)
+        ServiceError::field("value_error", &["header", names[index].as_str()], msg)
     };
     let id = id
         .flatten()

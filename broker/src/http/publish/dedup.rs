@@ -3,11 +3,10 @@
 use super::body::Body;
 use super::json::NewRecord;
 use super::options::PublishOptions;
-use crate::http::serve::Call;
+use crate::http::serve::{Call, headers};
 use crate::service::error::{ServiceError, ServiceResult};
 use pubsub_core::dedup::fingerprint::Fingerprint;
 use pubsub_core::delay::records::Schedule;
-use pubsub_core::wire::client::PRODUCER_ID_HEADER;
 use pubsub_core::wire::dedup::{IDEMPOTENCY_KEY_HEADER, check_idempotency_key};
 
 /// Reads the `Idempotency-Key` header of a request.
@@ -19,12 +18,12 @@ pub(super) fn idempotency_key(call: &Call) -> ServiceResult<Option<String>> {
     let mut query = call.query();
     let is_required = query.flag("dedup");
     query.finish()?;
-    let mut values = call.headers.get_all(IDEMPOTENCY_KEY_HEADER).iter();
+    let mut values = call.headers.get_all(&headers::IDEMPOTENCY_KEY).iter();
     match (values.next(), values.next()) {
         (None, _) if is_required => Err(invalid("dedup=true requires this header")),
         (None, _) => Ok(None),
         (Some(_), Some(_)) => Err(invalid("send this header only once")),
-        (Some(_), None) if call.headers.contains_key(PRODUCER_ID_HEADER) => Err(with_producer()),
+        (Some(_), None) if call.headers.contains_key(&headers::PRODUCER_ID) => Err(with_producer()),
         (Some(value), None) => {
             let key = String::from_utf8_lossy(value.as_bytes());
             check_idempotency_key(&key).map_err(invalid)?;

@@ -1,8 +1,8 @@
 //! The options of a publish, from its query string and headers.
 
 use crate::http::admin::create::partitioner;
-use crate::http::serve::Call;
 use crate::http::serve::query::Query;
+use crate::http::serve::{Call, headers};
 use crate::service::error::{ServiceError, ServiceResult};
 use pubsub_core::delay::records::Schedule;
 use pubsub_core::ids::Offset;
@@ -53,7 +53,7 @@ pub(super) fn wanted(call: &Call) -> ServiceResult<PublishOptions> {
         query.fault("value_error", "acks", msg);
     }
     query.finish()?;
-    let expected_offset = call.headers.get(EXPECTED_OFFSET_HEADER).map(|value| {
+    let expected_offset = call.headers.get(&headers::EXPECTED_OFFSET).map(|value| {
         let number = value.to_str().ok().and_then(|text| text.parse().ok());
         let msg =
             "set this header to the offset that you expect your first record to get, 0 or more";

@@ -4,6 +4,7 @@
 use super::body::Body;
 use super::json::excess;
 use crate::http::serve::call::hold;
+use crate::http::serve::headers;
 use crate::service::limits::memory::{Memory, RequestLease};
 use http::HeaderMap;
 use pubsub_core::dedup::fingerprint::{TRACEPARENT, TRACESTATE};
@@ -46,6 +47,8 @@ impl Trace {
     }
 
     fn read(headers: &HeaderMap) -> Option<Self> {
+        headers.get(&headers::TRACEPARENT)?;
+
         let joined = |name: &str| {
             let values: Option<Vec<_>> = headers
                 .get_all(name)

@@ -2,6 +2,7 @@
 //! has learned may lead to a different cluster, for example through a tunnel or after a port was
 //! reused. The check prevents the wrong cluster from acting on the request.
 
+use crate::http::serve::headers;
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
 use http::{HeaderMap, HeaderValue};
 use pubsub_core::ids::ClusterId;
@@ -15,7 +16,7 @@ use uuid::Uuid;
 /// 409 for another cluster, 503 while this broker has not joined a cluster, 422 for a malformed id.
 /// Nothing was changed.
 pub(crate) fn check(headers: &HeaderMap, own: Option<ClusterId>) -> ServiceResult<()> {
-    let Some(value) = headers.get(CLUSTER_ID_HEADER) else {
+    let Some(value) = headers.get(&headers::CLUSTER_ID) else {
         return Ok(());
     };
     let meant = Uuid::try_parse_ascii(value.as_bytes()).map_err(|_| {
@@ -42,5 +43,5 @@ pub(crate) fn check(headers: &HeaderMap, own: Option<ClusterId>) -> ServiceResul
 /// Adds the cluster's id to a response.
 pub(crate) fn add(headers: &mut HeaderMap, own: ClusterId) {
     let value = HeaderValue::from_str(own.0.hyphenated().encode_lower(&mut Uuid::encode_buffer()));
-    headers.insert(CLUSTER_ID_HEADER, value.expect("digits and hyphens"));
+    headers.insert(&headers::CLUSTER_ID, value.expect("digits and hyphens"));
 }
