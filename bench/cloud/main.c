@@ -1,4 +1,4 @@
-// The delay injector: runs a command with slower syncs and round trips, and exits with its status. scripts/cloud-profile.sh starts it.
+// The delay injector: runs a command with slower syncs and round trips, and exits with its status. bench/scripts/cloud-profile.sh starts it.
 //
 // It is written in C because seccomp needs raw system calls, and the Rust workspace forbids unsafe code. One thread serves both
 // delays, so that it takes little CPU time from the servers.

@@ -75,7 +75,7 @@ pub(crate) struct Args {
     /// The time between two reports of the soak test, in seconds.
     #[arg(long, default_value_t = 60, value_parser = value_parser!(u64).range(1..))]
     report_seconds: u64,
-    /// The profile that scripts/bench-peers.sh has set up. This program adds no delays itself.
+    /// The profile that bench/scripts/peers.sh has set up. This program adds no delays itself.
     #[arg(long, value_enum, default_value_t = Profile::Loopback)]
     profile: Profile,
     /// Run only the loads whose name contains this text. May be repeated.

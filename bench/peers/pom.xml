@@ -1,4 +1,4 @@
-<!-- Names the jars of a Kafka broker; scripts/bench-peers.sh has Maven fetch them. -->
+<!-- Names the jars of a Kafka broker; bench/scripts/peers.sh has Maven fetch them. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>dev.pubsub</groupId>

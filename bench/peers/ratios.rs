@@ -7,7 +7,7 @@ use super::table::{BEFORE, Column, KAFKA, NATS_SYNCED, OURS, P50, P99, RATE, Tab
 use clap::ValueEnum;
 use std::fmt;
 
-/// The conditions that `scripts/bench-peers.sh` has set up.
+/// The conditions that `bench/scripts/peers.sh` has set up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Profile {
     /// The machine's own disk and loopback interface.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the notification application on a temporary cluster, until Ctrl-C. `make example-notifications` builds the program and starts it.
+# Runs the notification application on a temporary cluster, until Ctrl-C. `make example NAME=notifications` builds the program and starts it.
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)

@@ -1,6 +1,6 @@
 """One data set through a failover, a rolling restart of its consumers, and a backup, on the cluster of `make run`.
 
-Not named test_*.py, because it takes minutes: `make acceptance` runs it. RECORDS sets the number of records.
+Not named test_*.py, because it takes minutes: `make suite SUITE=acceptance` runs it. RECORDS sets the number of records.
 """
 
 from __future__ import annotations

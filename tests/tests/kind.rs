@@ -3,7 +3,7 @@
 //! run sequentially.
 //!
 //! `make kind-test` sets everything up. `tests/kind/test.sh --quick` skips the tests in the module
-//! `long`. Only `make kind-sequence` runs those in `sequence`.
+//! `long`. Only `make suite SUITE=kind-sequence` runs those in `sequence`.
 
 #![allow(clippy::unwrap_used)]
 

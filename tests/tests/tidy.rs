@@ -405,6 +405,26 @@ fn documents_name_only_make_targets_that_exist() {
     assert_none(complaints, "make targets that do not exist");
 }
 
+#[test]
+fn documents_name_only_suites_and_measurements_that_exist() {
+    let mut complaints = Vec::new();
+    for (command, script) in [
+        ("make suite SUITE=", "scripts/suite.sh"),
+        ("make bench NAME=", "bench/run.sh"),
+    ] {
+        let usage = read(script);
+        for path in files(".md") {
+            for rest in read(&path).split(command).skip(1) {
+                let name = rest.split([' ', '`', '\n']).next().unwrap();
+                if name != "help" && !usage.contains(&format!("#   {name} ")) {
+                    complaints.push(format!("{path}: {command}{name}"));
+                }
+            }
+        }
+    }
+    assert_none(complaints, "suites and measurements that do not exist");
+}
+
 /// Returns the ids in the first column of the table of invariants, e.g. `R1`.
 fn documented_invariants() -> BTreeSet<String> {
     let is_id = |cell: &&str| {

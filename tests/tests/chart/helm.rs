@@ -34,7 +34,9 @@ fn program(name: &str) -> PathBuf {
         .into_iter()
         .find(|file| file.is_file())
         .unwrap_or_else(|| {
-            panic!("{name} is missing, which the chart's tests call: `make helm` installs helm")
+            panic!(
+                "{name} is missing, which the chart's tests call: `scripts/helm.sh` installs helm"
+            )
         })
 }
 

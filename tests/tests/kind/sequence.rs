@@ -1,5 +1,5 @@
 //! A seeded sequence of changes and faults in a release with `broker.managed`, under steady
-//! publishing. Run it with `make kind-sequence`; `SEED` and `STEPS` select the sequence.
+//! publishing. Run it with `make suite SUITE=kind-sequence`; `SEED` and `STEPS` select the sequence.
 
 #[path = "sequence/installation.rs"]
 mod installation;
@@ -156,7 +156,7 @@ fn setting(name: &str, default: u64) -> u64 {
 async fn run(tool: Tool) {
     let seed = setting("SEED", 1);
     let steps = setting("STEPS", 30);
-    eprintln!("{tool:?}: make kind-sequence SEED={seed} STEPS={steps}");
+    eprintln!("{tool:?}: make suite SUITE=kind-sequence SEED={seed} STEPS={steps}");
     node::start_all().await;
     let (installation, release) = Installation::new(tool).await;
     let topic = Topic::create(&release, 1, "sequence", "replication_factor=3").await;
@@ -201,13 +201,13 @@ async fn run(tool: Tool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs a kind cluster: make kind-sequence"]
+#[ignore = "needs a kind cluster: make suite SUITE=kind-sequence"]
 async fn helm_changes_lose_nothing_and_take_no_needed_broker() {
     run(Tool::Helm).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs a kind cluster: make kind-sequence"]
+#[ignore = "needs a kind cluster: make suite SUITE=kind-sequence"]
 async fn kubectl_changes_lose_nothing_and_take_no_needed_broker() {
     run(Tool::Kubectl).await;
 }

@@ -508,7 +508,7 @@ async fn a_redrive_ends_where_the_dead_letters_ended_when_it_began_and_is_not_re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: make redrive-test"]
+#[ignore = "slow: make suite SUITE=redrive"]
 async fn a_hundred_thousand_dead_letters_are_redriven_in_order() {
     redrive_many(100_000).await;
 }

@@ -65,7 +65,7 @@ async fn a_grown_cluster_reports_its_missing_voters_and_its_topics_with_one_repl
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "a new voter waits 30 s for its vote: make growth-test"]
+#[ignore = "a new voter waits 30 s for its vote: make suite SUITE=growth"]
 async fn a_grown_cluster_survives_the_loss_of_its_first_broker() {
     // Use both internal topics while they have one replica.
     let (cluster, topic) = one_broker_with_a_topic().await;

@@ -1,5 +1,5 @@
 //! Corrupts one broker's files at random places, which a seed selects. The cluster under test uses
-//! every kind of stored state. `make damage` runs all seeds.
+//! every kind of stored state. `make suite SUITE=damage` runs all seeds.
 
 use super::inflict::{self, FileDamage};
 use super::{FAST_SCRUBBER, TIMEOUT, await_metric, elect, orders, start, supervise, verify};

@@ -47,7 +47,7 @@ async fn the_longest_timeout_and_the_expiry_of_ids_are_settings() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes minutes: make transactional-ids"]
+#[ignore = "takes minutes: make suite SUITE=transactional-ids"]
 async fn a_million_one_time_ids_fit_in_memory_and_stop_nobody_else() {
     const CLIENTS: usize = 200;
     let _alone = alone().await;

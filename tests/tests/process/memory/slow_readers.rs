@@ -272,7 +272,7 @@ async fn slow_kafka_readers_of_a_remote_replica_take_bounded_memory_and_starve_n
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes minutes: make slow-readers"]
+#[ignore = "takes minutes: make suite SUITE=slow-readers"]
 async fn four_thousand_slow_readers_of_any_kind_leave_a_broker_below_512_mib() {
     flood(&[Kind::Kafka], HOLDER, 4_000).await;
     for kind in HTTP.into_iter().chain([Kind::KafkaOutside]) {

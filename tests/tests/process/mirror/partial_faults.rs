@@ -198,19 +198,19 @@ async fn catches_up_and_is_promoted(settings: fn() -> Settings, role: Role, faul
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "waits for two failovers: make mirror-faults"]
+#[ignore = "waits for two failovers: make suite SUITE=mirror-faults"]
 async fn a_mirror_catches_up_and_is_promoted_while_leaders_are_stopped() {
     catches_up_and_is_promoted(Settings::default, Role::Leader, Fault::Stopped).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "waits for two failovers: make mirror-faults"]
+#[ignore = "waits for two failovers: make suite SUITE=mirror-faults"]
 async fn a_mirror_catches_up_and_is_promoted_while_contacted_followers_are_stopped() {
     catches_up_and_is_promoted(Settings::default, Role::Follower, Fault::Stopped).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "waits for two failovers: make mirror-faults"]
+#[ignore = "waits for two failovers: make suite SUITE=mirror-faults"]
 async fn a_mirror_catches_up_and_is_promoted_while_leaders_are_cut_off() {
     // Without discovery, a cut-off broker cannot know that the others serve, and stays ready.
     let settings = || Settings {

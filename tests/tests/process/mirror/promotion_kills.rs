@@ -41,7 +41,7 @@ enum Victim {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "switches over eight times: make mirror-faults"]
+#[ignore = "switches over eight times: make suite SUITE=mirror-faults"]
 async fn kills_during_planned_promotions_lose_nothing() {
     let _alone = alone().await;
     let (one, other) = clusters(Settings::default).await;

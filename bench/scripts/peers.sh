@@ -9,7 +9,7 @@ set -euo pipefail
 
 nats=v2.15.2
 kafka=4.1.0
-root=$(cd "$(dirname "$0")/.." && pwd)
+root=$(cd "$(dirname "$0")/../.." && pwd)
 target=${CARGO_TARGET_DIR:-$root/target}
 peers=$HOME/.cache/pubsub/peers
 
@@ -66,8 +66,8 @@ done
 launcher=()
 if [ "$profile" = cloud ]; then
     # A missing requirement is reported before the long builds.
-    "$root/scripts/cloud-profile.sh" --check
-    launcher=("$root/scripts/cloud-profile.sh" "${sync_ms:-2}" "${round_trip_ms:-1}")
+    "$root/bench/scripts/cloud-profile.sh" --check
+    launcher=("$root/bench/scripts/cloud-profile.sh" "${sync_ms:-2}" "${round_trip_ms:-1}")
     # Pubsub's default timeouts are for a LAN. With round trips of 200 ms, its brokers would not become ready.
     scale=$(awk -v ms="${round_trip_ms:-1}" 'BEGIN { print 1 + int(ms / 50) }')
     export PUBSUB_TIMEOUT_SCALE=${PUBSUB_TIMEOUT_SCALE:-$scale}

@@ -3,8 +3,8 @@
 # SECONDS_EACH (3), ROUNDS (3) and BYTES (100 each) may be set. Every row prints one line of JSON a round: compare medians, and
 # compare programs only when they were measured in turns in the same minutes. Every acknowledged record is synced by all replicas.
 set -euo pipefail
-# shellcheck source=cluster.sh
-source "$(dirname "$0")/cluster.sh"
+# shellcheck source=../../scripts/cluster.sh
+source "$(dirname "$0")/../../scripts/cluster.sh"
 
 each=${SECONDS_EACH:-3}
 rounds=${ROUNDS:-3}

@@ -170,7 +170,7 @@ def mounted(data: Path, size: int) -> Iterator[Path]:
 
 def migration(data: Path) -> list[bool]:
     """Fill a volume to 90 % with release 0.2.0, and let this one migrate it while records arrive."""
-    released = subprocess.check_output([Path(__file__).with_name("released.sh"), "6317a83"], text=True).strip()
+    released = subprocess.check_output([Path(__file__).resolve().parents[2] / "scripts/released.sh", "6317a83"], text=True).strip()
     with mounted(data, 1_000 * MB) as volume:
         published = 0
         with broker(volume, released):

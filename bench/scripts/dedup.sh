@@ -4,8 +4,8 @@
 # PUBSUB_PROGRAM names an existing program; otherwise a release build is made. ROUNDS (5) pairs of runs last SECONDS_EACH (2)
 # each.
 set -euo pipefail
-# shellcheck source=cluster.sh
-source "$(dirname "$0")/cluster.sh"
+# shellcheck source=../../scripts/cluster.sh
+source "$(dirname "$0")/../../scripts/cluster.sh"
 
 each=${SECONDS_EACH:-2}
 rounds=${ROUNDS:-5}

@@ -5,8 +5,8 @@
 # PUBSUB_PROGRAM names an existing program; otherwise a release build is made. SECONDS_EACH (10) is the length of each
 # measurement.
 set -euo pipefail
-# shellcheck source=cluster.sh
-source "$(dirname "$0")/cluster.sh"
+# shellcheck source=../../scripts/cluster.sh
+source "$(dirname "$0")/../../scripts/cluster.sh"
 
 each=${SECONDS_EACH:-10}
 pubsub=$(release_program)

@@ -4,7 +4,7 @@
 # the command's last process.
 set -euo pipefail
 
-root=$(cd "$(dirname "$0")/.." && pwd)
+root=$(cd "$(dirname "$0")/../.." && pwd)
 injector=${CARGO_TARGET_DIR:-$root/target}/delay-injector
 PATH=$PATH:/usr/sbin:/sbin
 

@@ -3,8 +3,8 @@
 # streams of server-sent events and as many long polls on one broker. SECONDS_EACH (60) may be set. Prints a line of JSON for
 # each, the resident memory of each broker, and how many records the reader with the fewest got.
 set -euo pipefail
-# shellcheck source=cluster.sh
-source "$(dirname "$0")/cluster.sh"
+# shellcheck source=../../scripts/cluster.sh
+source "$(dirname "$0")/../../scripts/cluster.sh"
 
 each=${SECONDS_EACH:-60}
 readers=${READERS:-200}
