@@ -109,6 +109,7 @@ impl Backup {
             .query("from", span.start);
         let request = request
             .query("end", span.end)
+            .read_only(span == (0..0) && batches.is_empty())
             .body(BATCH_MEDIA_TYPE, Bytes::from(parts.concat()));
         self.transport.send(request).await.map(drop)
     }
@@ -124,6 +125,7 @@ impl Backup {
         let request = post(topic, "")
             .query("partition", 0)
             .query("feature_level", level)
+            .read_only(true)
             .body(BATCH_MEDIA_TYPE, Bytes::new());
         self.transport.send(request).await.map(drop)
     }

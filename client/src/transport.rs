@@ -34,8 +34,8 @@ use connections::{Connections, lost};
 use notice::{Progress, Told};
 use probe::{ABANDONS_MAX, abandoned};
 use pubsub_api::wire::error::{Detail, Problem, ProblemCode};
+use reqwest::StatusCode;
 use reqwest::header::HeaderMap;
-use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -466,9 +466,7 @@ impl Transport {
                         request_id,
                     });
                 }
-                // A GET request changes nothing, so it can be retried and is not counted as an
-                // attempt with an unknown outcome.
-                Verdict::Unknown if request.method == Method::GET => {}
+                Verdict::Unknown if request.is_read_only => {}
                 Verdict::Unknown if request.effect == Effect::Once => {
                     return Err(CallError::Unknown {
                         last: failure.what,

@@ -31,6 +31,7 @@ pub struct Request {
     pub(super) waits: bool,
     pub(super) deadline: Option<Duration>,
     pub(super) is_probed: bool,
+    pub(super) is_read_only: bool,
 }
 
 impl Request {
@@ -38,6 +39,7 @@ impl Request {
     /// with [`segment`].
     pub fn new(method: Method, path: impl Into<String>) -> Self {
         Self {
+            is_read_only: method == Method::GET,
             method,
             path: path.into(),
             query: Vec::new(),
@@ -143,6 +145,13 @@ impl Request {
     #[must_use]
     pub fn probed(mut self) -> Self {
         self.is_probed = true;
+        self
+    }
+
+    /// Declares whether the request leaves all data unchanged, as every GET request does. If so,
+    /// an attempt without a response does not make the outcome of later attempts uncertain.
+    pub(crate) fn read_only(mut self, is_read_only: bool) -> Self {
+        self.is_read_only = is_read_only;
         self
     }
 }
