@@ -297,6 +297,19 @@ pub(super) fn covering<'a>(extents: &[Extent], rows: impl Iterator<Item = &'a Ro
     kept
 }
 
+/// Reads a topic's name from `pubsub.sqlite`. The name is only informational, so a failure must
+/// neither stop an append nor count as corruption of the segment.
+fn topic_name(names: &Connection, topic: TopicId) -> Option<String> {
+    let name = names
+        .prepare_cached("SELECT name FROM topic_name WHERE topic_id = ?1")
+        .and_then(|mut select| select.query_row([topic.0.as_bytes()], |row| row.get(0)));
+
+    name.optional().unwrap_or_else(|error| {
+        tracing::warn!(%error, %topic, "a topic's name is unreadable in pubsub.sqlite: check the disk");
+        None
+    })
+}
+
 struct OpenSegment {
     file: Arc<SegmentFile>,
     usage: Usage,
@@ -343,12 +356,7 @@ impl OpenSegment {
         }
 
         let topic = run.partition.topic.0;
-        let name: Option<String> = names
-            .prepare_cached("SELECT name FROM topic_name WHERE topic_id = ?1")?
-            .query_row([topic.as_bytes()], |row| Ok(row.get(0).ok()))
-            .optional()?
-            .flatten();
-        let name = name.unwrap_or_else(|| topic.to_string());
+        let name = topic_name(names, run.partition.topic).unwrap_or_else(|| topic.to_string());
 
         sql.prepare_cached("INSERT INTO part VALUES (?, ?, ?, ?)")?
             .execute(params![

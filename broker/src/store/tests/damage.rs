@@ -271,3 +271,24 @@ async fn a_replica_that_is_wrongly_listed_as_dropped_keeps_its_segments() {
     assert!(open_small(config(dir.path())).unwrap_err().is_corruption());
     assert!(Paths::new(dir.path()).segment(1).exists());
 }
+
+#[tokio::test]
+async fn unreadable_topic_names_do_not_stop_a_flush() {
+    let dir = scratch();
+    let opened = open_small(config(dir.path())).unwrap();
+    write(&opened.store, vec![begin(A, vec![batch(0, 2, 1)])])
+        .await
+        .unwrap();
+
+    inflict::connect(&dir.path().join("pubsub.sqlite"))
+        .execute_batch("DROP TABLE topic_name")
+        .unwrap();
+    opened.store.drain(true).await;
+    close(opened).await;
+
+    let name: String = Connection::open(Paths::new(dir.path()).segment(1))
+        .unwrap()
+        .query_row("SELECT * FROM part", [], |row| row.get(3))
+        .unwrap();
+    assert_eq!(name, A.topic.0.to_string());
+}
