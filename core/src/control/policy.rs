@@ -249,9 +249,11 @@ pub(crate) fn register(
         state: BrokerState::Fenced,
         draining: known.is_some_and(|known| known.draining && !is_new),
         rolled_back: same_volume.is_some_and(|known| known.rolled_back || !keeps_data),
-        same_versions: same_volume.is_some_and(|known| {
-            known.was_never_upgraded() && known.versions == registration.versions
-        }),
+        same_versions: match same_volume {
+            Some(known) => known.was_never_upgraded() && known.versions == registration.versions,
+            // Earlier starts on this volume never joined, so there is nothing to roll back to.
+            None => registration.boot > 1,
+        },
     };
     let mut ops = vec![Op::SetBroker { id, entry }];
 
@@ -489,6 +491,16 @@ mod tests {
                 never_upgraded,
                 "start {boot}"
             );
+        }
+    }
+
+    #[test]
+    fn a_start_that_failed_before_it_registered_is_no_upgrade() {
+        let image = fixture::image(1);
+        for id in [1, 2] {
+            let second_start = registration(id, fixture::storage(9), 2);
+            let ops = register(&image, &second_start, 2, Rules::default());
+            assert!(done(&image, &ops).brokers[&b(id)].was_never_upgraded());
         }
     }
 

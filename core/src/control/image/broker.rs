@@ -38,10 +38,10 @@ pub struct BrokerEntry {
     /// with that volume again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rolled_back: bool,
-    /// Whether the broker has been restarted, and every process on its volume has supported the
-    /// same feature levels. Such a broker has no upgrade to roll back, so the cluster may raise its
-    /// feature level sooner. Controllers of older releases drop this field, which only delays
-    /// raising the level.
+    /// Whether the broker has been restarted, and every process that registered with its volume has
+    /// supported the same feature levels. Such a broker has no upgrade to roll back, so the cluster
+    /// may raise its feature level sooner. Controllers of older releases drop this field, which only
+    /// delays raising the level.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub same_versions: bool,
 }
