@@ -23,6 +23,7 @@ pub mod record;
 pub mod selector;
 pub mod topic;
 pub mod trace;
+mod value;
 #[warn(missing_docs)]
 pub mod wire;
 pub mod work;

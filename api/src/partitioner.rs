@@ -1,6 +1,5 @@
 //! Maps a record's key to its partition.
 
-use crate::wire::client::partition_of_key;
 use serde::{Deserialize, Serialize};
 
 /// How a record's key selects its partition.
@@ -36,6 +35,17 @@ impl Partitioner {
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
+}
+
+/// Returns the partition for a key. The key's CRC-32C is mixed with the MurmurHash3 finalizer, then
+/// taken modulo the number of partitions. Without the mixing, keys of one or two characters would
+/// cluster in a few partitions.
+pub fn partition_of_key(key: &[u8], partitions: u32) -> u32 {
+    let sum = crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, key);
+    let mut mixed = u32::try_from(sum).expect("a checksum of 32 bits");
+    mixed = (mixed ^ (mixed >> 16)).wrapping_mul(0x85eb_ca6b);
+    mixed = (mixed ^ (mixed >> 13)).wrapping_mul(0xc2b2_ae35);
+    (mixed ^ (mixed >> 16)) % partitions.max(1)
 }
 
 /// Austin Appleby's 32-bit MurmurHash2, with Kafka's seed.

@@ -38,10 +38,10 @@ pub mod transaction;
 
 use crate::dedup::Receipts;
 use crate::ids::{LeaderEpoch, Offset};
+pub use crate::value::{KafkaForm, ValueKind};
 pub use acks::Acks;
 use bytes::{BufMut, Bytes, BytesMut};
 pub use compression::Compression;
-pub use copy::KafkaForm;
 pub use json::check_json_text;
 pub use kafka::{KafkaBatchError, KafkaSizes, LoggedBatch};
 pub use large::{check_record_size, raises_record_limit};
@@ -56,17 +56,6 @@ pub const FRAME_BYTES: usize = 21;
 const MAGIC: &[u8; 4] = b"PSB1";
 const CRC_FROM: usize = 40;
 const KIND_HAS_KEY: u8 = 0x80;
-
-/// How to interpret a record's value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ValueKind {
-    /// No value: a tombstone in a compacted topic.
-    None,
-    /// The text of one JSON value.
-    Json,
-    /// Any bytes.
-    Bytes,
-}
 
 /// One record inside a batch, borrowing from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

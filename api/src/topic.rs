@@ -1,6 +1,7 @@
 //! The configuration of a topic, as brokers store and describe it.
 
 mod described;
+mod sizes;
 
 pub use described::TopicConfig;
 

@@ -2,7 +2,7 @@
 //! same request.
 
 use super::{KeyHash, words};
-use crate::record::{KafkaForm, ValueKind};
+use crate::value::{KafkaForm, ValueKind};
 use serde_json::value::RawValue;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;

@@ -3,14 +3,13 @@
 //!
 //! Only a Kafka batch, or a batch of one record, may be large. A client that reads Pubsub's own
 //! format therefore receives a large batch only when a single record does not fit into an ordinary
-//! batch. Code that publishes a batch must check its size against [`StoredConfig::batch_bytes_max`].
+//! batch. Code that publishes a batch must check its size against its topic's limit.
 
 use super::Batch;
 use crate::ids::TopicName;
 use crate::limits::{
     BATCH_BYTES_MAX, KEY_AND_HEADERS_BYTES_MAX, LARGE_BATCH_BYTES_MAX, RECORD_BYTES_MAX,
 };
-use crate::topic::StoredConfig;
 use std::io::Cursor;
 
 /// The space that a record leaves in a batch for framing and dead-letter headers, in bytes.
@@ -92,44 +91,6 @@ pub(super) fn json_string(text: &str, beside: usize) -> Option<Vec<u8>> {
     let mut string = buffer.into_inner().into_vec();
     string.truncate(length);
     Some(string)
-}
-
-impl StoredConfig {
-    /// Returns the limit for the combined size of a published record's key, headers and value.
-    pub fn record_bytes_max(&self) -> usize {
-        self.max_record_bytes.map_or(RECORD_BYTES_MAX, |bytes| {
-            usize::try_from(bytes).unwrap_or(usize::MAX)
-        })
-    }
-
-    /// Returns the record limit for a Kafka batch that has `sent_bytes` as sent, and
-    /// `uncompressed_bytes` without compression.
-    ///
-    /// Kafka applies its limit to the compressed batch. The records of a batch that is within the
-    /// limit in that form may therefore be larger, if they pass [`Batch::check_kafka_conversion`].
-    pub fn kafka_record_bytes_max(&self, sent_bytes: usize, uncompressed_bytes: usize) -> usize {
-        let limit = self.record_bytes_max();
-        if sent_bytes <= limit && limit < uncompressed_bytes {
-            crate::limits::LARGE_RECORD_BYTES_MAX
-        } else {
-            limit
-        }
-    }
-
-    /// Returns whether the topic's record limit is above the default.
-    pub fn allows_large_records(&self) -> bool {
-        raises_record_limit(self.max_record_bytes)
-    }
-
-    /// Returns the size limit for a batch that is published to this topic, in bytes. The limit
-    /// applies to both the compressed and the uncompressed size.
-    pub fn batch_bytes_max(&self) -> usize {
-        if self.allows_large_records() {
-            LARGE_BATCH_BYTES_MAX
-        } else {
-            BATCH_BYTES_MAX
-        }
-    }
 }
 
 #[cfg(test)]

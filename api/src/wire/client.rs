@@ -1,6 +1,7 @@
 //! Bodies of the client API: publish, poll, subscribe, commit.
 
 use crate::ids::{BrokerId, ConsumerId, GroupId, LeaderEpoch, Offset, TopicId};
+pub use crate::partitioner::partition_of_key;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
@@ -48,17 +49,6 @@ pub const LOG_END_HEADER: &str = "x-pubsub-log-end";
 /// Response header for metadata changes: the version of the cluster metadata that contains the
 /// change, as `epoch.version`.
 pub const METADATA_HEADER: &str = "x-pubsub-metadata";
-
-/// Returns the partition for a key. The key's CRC-32C is mixed with the MurmurHash3 finalizer, then
-/// taken modulo the number of partitions. Without the mixing, keys of one or two characters would
-/// cluster in a few partitions.
-pub fn partition_of_key(key: &[u8], partitions: u32) -> u32 {
-    let sum = crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, key);
-    let mut mixed = u32::try_from(sum).expect("a checksum of 32 bits");
-    mixed = (mixed ^ (mixed >> 16)).wrapping_mul(0x85eb_ca6b);
-    mixed = (mixed ^ (mixed >> 13)).wrapping_mul(0xc2b2_ae35);
-    (mixed ^ (mixed >> 16)) % partitions.max(1)
-}
 
 /// How binary data is encoded in JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
