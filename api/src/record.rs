@@ -195,6 +195,20 @@ impl Batch {
         Ok(batch)
     }
 
+    /// Decodes concatenated batches.
+    ///
+    /// # Errors
+    /// As [`Batch::decode`], also if the last batch is incomplete.
+    pub fn decode_all(mut bytes: Bytes) -> Result<Vec<Self>, BatchError> {
+        let mut batches = Vec::new();
+        while !bytes.is_empty() {
+            let batch = Self::decode(bytes.clone())?;
+            bytes = bytes.split_off(batch.bytes.len());
+            batches.push(batch);
+        }
+        Ok(batches)
+    }
+
     /// Like [`Batch::decode`], but does not validate the checksum or the frames. Use it for bytes
     /// that this process has already validated.
     ///

@@ -72,14 +72,8 @@ impl Backup {
             let value = answer.header(name).and_then(|text| text.parse().ok());
             value.ok_or_else(|| malformed(format!("it has no valid {name} header")))
         };
-        let mut batches = Vec::new();
-        let mut bytes = answer.body.clone();
-        while !bytes.is_empty() {
-            let batch =
-                Batch::decode(bytes.clone()).map_err(|error| malformed(error.to_string()))?;
-            bytes = bytes.split_off(batch.bytes().len());
-            batches.push(batch);
-        }
+        let batches =
+            Batch::decode_all(answer.body.clone()).map_err(|error| malformed(error.to_string()))?;
         Ok(ExportPage {
             batches,
             next: offset(NEXT_OFFSET_HEADER)?,

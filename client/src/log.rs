@@ -4,7 +4,7 @@
 use crate::transport::{CallError, Request, Transport, segment};
 use pubsub_api::ids::Offset;
 use pubsub_api::limits::POLL_RECORDS_MAX;
-use pubsub_api::record::{Batch, HEADER_BYTES};
+use pubsub_api::record::Batch;
 use pubsub_api::wire::client::{
     BATCH_MEDIA_TYPE, EXPECTED_OFFSET_HEADER, HIGH_WATERMARK_HEADER, LARGE_BATCH_MEDIA_TYPE,
     LOG_END_HEADER, PublishedBatch,
@@ -95,19 +95,8 @@ impl PartitionLog {
         };
         let high_watermark = number(HIGH_WATERMARK_HEADER)?;
         let log_end = number(LOG_END_HEADER)?;
-        let mut batches = Vec::new();
-        let mut bytes = answer.body.clone();
-        while bytes.len() >= HEADER_BYTES {
-            let batch =
-                Batch::decode(bytes.clone()).map_err(|error| malformed(error.to_string()))?;
-            bytes = bytes.split_off(batch.bytes().len());
-            batches.push(batch);
-        }
-        if !bytes.is_empty() {
-            return Err(malformed(
-                "the broker's response ends in the middle of a record batch".to_owned(),
-            ));
-        }
+        let batches =
+            Batch::decode_all(answer.body.clone()).map_err(|error| malformed(error.to_string()))?;
         Ok(BatchPage {
             batches,
             high_watermark,

@@ -177,3 +177,26 @@ fn a_key_that_is_not_there_hides_no_bytes() {
         "{refused:?}"
     );
 }
+
+#[test]
+fn concatenated_batches_are_decoded_unless_one_is_truncated_or_corrupt() {
+    let batches = [4, 5].map(|base| {
+        let mut builder = BatchBuilder::new();
+        builder.push(None, b"", ValueKind::Json, b"1");
+        builder.build(base, LeaderEpoch(1), 1).unwrap()
+    });
+    let mut bytes = [batches[0].bytes().as_ref(), batches[1].bytes().as_ref()].concat();
+    let decode = |bytes: &[u8]| Batch::decode_all(Bytes::copy_from_slice(bytes));
+
+    assert_eq!(decode(&bytes).unwrap(), batches);
+    assert_eq!(decode(&[]).unwrap(), []);
+    for length in bytes.len() / 2 + 1..bytes.len() {
+        assert!(matches!(
+            decode(&bytes[..length]),
+            Err(BatchError::Short { .. })
+        ));
+    }
+
+    *bytes.last_mut().unwrap() ^= 1;
+    assert!(matches!(decode(&bytes), Err(BatchError::Checksum { .. })));
+}

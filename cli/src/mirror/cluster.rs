@@ -463,15 +463,9 @@ fn post(path: &'static str) -> Request {
     Request::new(Method::POST, path).held_for(TIMEOUT)
 }
 
-fn page(head: Exported, mut body: Bytes, was_retried: bool) -> ItemResult<Page> {
-    let mut batches = Vec::new();
-    while !body.is_empty() {
-        let batch = Batch::decode(body.clone()).map_err(|error| error.to_string())?;
-        body = body.split_off(batch.bytes().len());
-        batches.push(batch);
-    }
+fn page(head: Exported, body: Bytes, was_retried: bool) -> ItemResult<Page> {
     Ok(Page {
-        batches,
+        batches: Batch::decode_all(body).map_err(|error| error.to_string())?,
         next: head.next,
         log_start: head.log_start,
         end: head.end,

@@ -1,6 +1,5 @@
 //! The encoding of replies between brokers: a JSON header, and a body for records.
 
-use crate::cluster::copies::split_batches;
 use crate::service::error::{ServiceError, ServiceResult};
 use bytes::Bytes;
 use pubsub_core::peer::link::{read_head, write_head};
@@ -43,7 +42,7 @@ impl<T: Serialize + DeserializeOwned + Send> Reply for WithBatches<T> {
     }
 
     fn join(head: T, body: Bytes) -> Option<Self> {
-        Some(Self(head, split_batches(body)?))
+        Some(Self(head, Batch::decode_all(body).ok()?))
     }
 }
 
