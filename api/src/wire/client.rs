@@ -467,6 +467,42 @@ pub struct Committed {
     pub replica_id: BrokerId,
 }
 
+/// Declares `FlatRecord`, through which a type with a flattened [`ReadRecord`] and the given fields
+/// is deserialized. Serde cannot read raw JSON through a flattened field.
+macro_rules! flat_record {
+    ($outer:ident { $($field:ident: $type:ty),+ }) => {
+        #[derive(Deserialize)]
+        struct FlatRecord {
+            $($field: $type,)+
+            partition: u32,
+            offset: Offset,
+            ts_ms: i64,
+            key: Option<String>,
+            key_encoding: Option<Encoding>,
+            value: Box<RawValue>,
+            value_encoding: Option<Encoding>,
+            headers: Box<RawValue>,
+        }
+
+        impl From<FlatRecord> for $outer {
+            fn from(flat: FlatRecord) -> Self {
+                let record = ReadRecord {
+                    partition: flat.partition,
+                    offset: flat.offset,
+                    ts_ms: flat.ts_ms,
+                    key: flat.key,
+                    key_encoding: flat.key_encoding,
+                    value: flat.value,
+                    value_encoding: flat.value_encoding,
+                    headers: flat.headers,
+                };
+                Self { $($field: flat.$field,)+ record }
+            }
+        }
+    };
+}
+pub(super) use flat_record;
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]

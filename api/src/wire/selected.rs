@@ -11,7 +11,7 @@
 //! 5. [`UnsubscribeTopics`] when it stops.
 
 use crate::ids::{BrokerId, ConsumerId, GroupId, Offset, TopicId};
-use crate::wire::client::{CommitRequest, Encoding, Position, ReadRecord};
+use crate::wire::client::{CommitRequest, Encoding, Position, ReadRecord, flat_record};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -49,38 +49,7 @@ pub struct SelectedRecord {
     pub record: ReadRecord,
 }
 
-/// The fields of a [`SelectedRecord`]. Serde cannot read raw JSON through a flattened field.
-#[derive(Deserialize)]
-struct FlatRecord {
-    topic: String,
-    partition: u32,
-    offset: Offset,
-    ts_ms: i64,
-    key: Option<String>,
-    key_encoding: Option<Encoding>,
-    value: Box<RawValue>,
-    value_encoding: Option<Encoding>,
-    headers: Box<RawValue>,
-}
-
-impl From<FlatRecord> for SelectedRecord {
-    fn from(flat: FlatRecord) -> Self {
-        let record = ReadRecord {
-            partition: flat.partition,
-            offset: flat.offset,
-            ts_ms: flat.ts_ms,
-            key: flat.key,
-            key_encoding: flat.key_encoding,
-            value: flat.value,
-            value_encoding: flat.value_encoding,
-            headers: flat.headers,
-        };
-        Self {
-            topic: flat.topic,
-            record,
-        }
-    }
-}
+flat_record!(SelectedRecord { topic: String });
 
 /// A reader's progress in one topic of [`PolledTopics`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

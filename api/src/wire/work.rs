@@ -18,7 +18,7 @@ pub use jobs::{
 pub use requests::{AckBody, TakeBody};
 pub use settings::{SelectorStatus, WorkSettings, WorkStatus};
 
-use super::client::{Encoding, ReadRecord};
+use super::client::{Encoding, ReadRecord, flat_record};
 use crate::ids::{BrokerId, Offset};
 use crate::work::WaitingFor;
 use serde::{Deserialize, Serialize};
@@ -38,57 +38,10 @@ pub struct TakenRecord {
     pub record: ReadRecord,
 }
 
-/// The form in which a [`TakenRecord`] is deserialized, with all fields at the top level. It is
-/// needed because serde cannot preserve raw JSON text inside a flattened field.
-#[derive(Deserialize)]
-struct FlatRecord {
+flat_record!(TakenRecord {
     receipt: String,
-    attempt: u32,
-    partition: u32,
-    offset: Offset,
-    ts_ms: i64,
-    key: Option<String>,
-    key_encoding: Option<Encoding>,
-    value: Box<RawValue>,
-    value_encoding: Option<Encoding>,
-    headers: Box<RawValue>,
-}
-
-impl From<FlatRecord> for TakenRecord {
-    fn from(flat: FlatRecord) -> Self {
-        let FlatRecord {
-            receipt,
-            attempt,
-            partition,
-            offset,
-            ts_ms,
-            ..
-        } = flat;
-        let FlatRecord {
-            key,
-            key_encoding,
-            value,
-            value_encoding,
-            headers,
-            ..
-        } = flat;
-        let record = ReadRecord {
-            partition,
-            offset,
-            ts_ms,
-            key,
-            key_encoding,
-            value,
-            value_encoding,
-            headers,
-        };
-        Self {
-            receipt,
-            attempt,
-            record,
-        }
-    }
-}
+    attempt: u32
+});
 
 /// Response to `POST /take`. For a request with `topics`, each record also has a `topic`, and `warnings` lists why matching topics were left out, or says that none matches.
 #[derive(Clone, Debug, Serialize, Deserialize)]
