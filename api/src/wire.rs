@@ -2,6 +2,7 @@
 
 pub mod admin;
 pub mod client;
+pub mod corrupt;
 pub mod dedup;
 pub mod delayed;
 pub mod discovery;

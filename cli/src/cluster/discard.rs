@@ -8,8 +8,8 @@ use clap::Args;
 use indicatif::HumanBytes;
 use pubsub_client::transport::Request;
 use pubsub_core::limits::REQUEST_TIMEOUT_MS_MAX;
+use pubsub_core::wire::corrupt::CorruptData;
 use reqwest::Method;
-use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 pub(super) const EXAMPLES: &str = "\
@@ -38,21 +38,6 @@ pub(crate) struct DiscardArgs {
     output: OutputArgs,
     #[command(flatten)]
     connection: Connection,
-}
-
-#[derive(Deserialize, Serialize)]
-struct CorruptData {
-    file_bytes: u64,
-    files_needed: Option<String>,
-    lost: Vec<LostRange>,
-}
-
-#[derive(Deserialize, Serialize)]
-struct LostRange {
-    topic: String,
-    partition: u32,
-    start: u64,
-    end: u64,
 }
 
 pub(super) async fn run(args: DiscardArgs) -> Result<(), Failure> {

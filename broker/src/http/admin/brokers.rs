@@ -3,7 +3,7 @@
 use super::{Admin, answer, broker_in_path};
 use crate::http::serve::{App, Segments, Whole};
 use crate::service::admin::describe::describe_broker;
-use crate::service::admin::discard::{CorruptData, Discard};
+use crate::service::admin::discard::Discard;
 use crate::service::admin::named;
 use crate::service::error::{ServiceResult, refusal};
 use axum::Json;
@@ -14,6 +14,7 @@ use pubsub_core::ids::BrokerId;
 use pubsub_core::limits::PARTITIONS_MAX;
 use pubsub_core::peer::{Change, TopicChange};
 use pubsub_core::wire::admin::{BrokerDescription, TopicDescription};
+use pubsub_core::wire::corrupt::CorruptData;
 use pubsub_core::wire::error::Problem;
 
 /// Drains a broker: moves its leaderships and then its replicas to other brokers, a few at a time.

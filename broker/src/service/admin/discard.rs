@@ -12,12 +12,11 @@ use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
 use pubsub_core::peer::request::ExportRecords;
 use pubsub_core::record::Batch;
 use pubsub_core::repair::fitted;
+use pubsub_core::wire::corrupt::{CorruptData, LostRange};
 use pubsub_core::wire::error::ProblemCode;
-use serde::Serialize;
 use std::ops::Range;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
-use utoipa::ToSchema;
 
 /// The number of bytes to read from a local replica at a time.
 const PAGE_BYTES: usize = 1 << 20;
@@ -30,30 +29,6 @@ const STALL_PAUSE: Duration = Duration::from_millis(500);
 pub(crate) struct Discard {
     pub(crate) files: bool,
     pub(crate) batches: bool,
-}
-
-/// The corrupt data that a broker had before the request.
-#[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct CorruptData {
-    /// The size of its `corrupt-TIME/` directories.
-    file_bytes: u64,
-    /// Why those directories cannot be deleted now, if they cannot.
-    files_needed: Option<String>,
-    /// The ranges of internal topics that no replica can read.
-    lost: Vec<LostRange>,
-}
-
-/// Offsets of which no replica has an intact copy.
-#[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct LostRange {
-    /// `__groups` or `__later`.
-    topic: String,
-    /// The partition's index.
-    partition: u32,
-    /// The first offset.
-    start: u64,
-    /// The offset after the last one.
-    end: u64,
 }
 
 /// What the replicas have from some offset on.
@@ -98,7 +73,7 @@ impl Service {
     async fn find_and_discard(&self, discard: Discard) -> ServiceResult<CorruptData> {
         let store = &self.broker.inner.store;
         let image = self.image().await?;
-        let mut lost = Vec::new();
+        let mut found = CorruptData::default();
         for (at, topic, entry) in image.partitions() {
             if !topic.name.is_internal() || !store.corruption().affects(at) {
                 continue;
@@ -124,27 +99,22 @@ impl Service {
                         "corrupt records were discarded"
                     );
                 }
-                lost.push(LostRange {
-                    topic: topic.name.to_string(),
-                    partition: at.partition,
-                    start,
-                    end,
-                });
+                let mut range = LostRange::default();
+                range.topic = topic.name.to_string();
+                range.partition = at.partition;
+                range.start = start;
+                range.end = end;
+                found.lost.push(range);
             }
         }
 
-        let file_bytes = store.quarantined_bytes();
-        let mut files_needed = None;
-        if file_bytes > 0 && discard.files {
+        found.file_bytes = store.quarantined_bytes();
+        if found.file_bytes > 0 && discard.files {
             self.discard_files().await?;
-        } else if file_bytes > 0 {
-            files_needed = self.confirm_copies().await.err().map(|it| it.to_string());
+        } else if found.file_bytes > 0 {
+            found.files_needed = self.confirm_copies().await.err().map(|it| it.to_string());
         }
-        Ok(CorruptData {
-            file_bytes,
-            files_needed,
-            lost,
-        })
+        Ok(found)
     }
 
     /// Deletes the files of corrupt volumes, once all their partitions have an intact copy.
