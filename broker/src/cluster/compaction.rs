@@ -6,7 +6,6 @@
 
 use crate::cluster::broker::Broker;
 use crate::store::{Store, StoreError};
-use bytes::Bytes;
 use futures::future::join_all;
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
@@ -112,11 +111,9 @@ async fn post(
     let base = broker.endpoint(to)?.peer_base;
     let (from, cluster) = (broker.id(), image.cluster_id);
     let path = format!("/internal/compaction?from={from}&to={to}&cluster={cluster}");
-    let body = Bytes::from(serde_json::to_vec(wanted).expect("ids and numbers"));
 
     let peers = broker.inner.questions.peers();
-    let response = peers.post(&base, &path, body, REQUEST_TIMEOUT).await.ok()?;
-    serde_json::from_slice(&response.body)
-        .ok()
-        .filter(|_| response.status.is_success())
+    peers
+        .post_json(&base, &path, &wanted, REQUEST_TIMEOUT)
+        .await
 }

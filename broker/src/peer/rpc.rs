@@ -15,6 +15,8 @@ use pubsub_client::peer_tls::{PeerTls, is_other_secret};
 use pubsub_core::limits::BODY_BYTES_MAX;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -119,6 +121,21 @@ impl PeerClient {
         timeout: Duration,
     ) -> Result<PeerAnswer, PeerError> {
         self.exchange(Method::POST, base, path, body, timeout).await
+    }
+
+    /// Like [`PeerClient::post`], with JSON in both directions. Returns `None` after any failure.
+    pub(crate) async fn post_json<T: DeserializeOwned>(
+        &self,
+        base: &str,
+        path: &str,
+        request: &impl Serialize,
+        timeout: Duration,
+    ) -> Option<T> {
+        let body = Bytes::from(serde_json::to_vec(request).expect("plain data"));
+        let response = self.post(base, path, body, timeout).await.ok()?;
+        serde_json::from_slice(&response.body)
+            .ok()
+            .filter(|_| response.status.is_success())
     }
 
     /// Like [`PeerClient::post`], for a `GET` request.

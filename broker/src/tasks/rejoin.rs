@@ -4,15 +4,12 @@
 use crate::peer::endpoints::Endpoints;
 use crate::peer::rpc::PeerClient;
 use anyhow::Context;
-use bytes::Bytes;
 use futures::future::join_all;
 use pubsub_core::control::Hard;
 use pubsub_core::ids::BrokerId;
 use pubsub_core::repair::{Coverage, CoverageRequest, StillNeeded, may_replace_volume};
 use pubsub_core::rules::Rules;
 use pubsub_core::wire::discovery::{DiscoveryEndpoint, DiscoveryMap};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -82,7 +79,10 @@ impl Rejoin {
 
     async fn discover(&self) -> Vec<BrokerId> {
         if let Some((url, me)) = &self.discovery
-            && let Some(map) = self.post::<DiscoveryMap>(url, "/register", me).await
+            && let Some(map) = self
+                .peers
+                .post_json::<DiscoveryMap>(url, "/register", me, REQUEST_TIMEOUT)
+                .await
         {
             self.endpoints.learn_discovery(&map.brokers);
         }
@@ -91,30 +91,12 @@ impl Rejoin {
 
     async fn coverage(&self, request: CoverageRequest) -> Option<(BrokerId, Coverage)> {
         for endpoint in self.endpoints.every(request.to) {
-            if let Some(coverage) = self
-                .post(&endpoint.peer_base, "/internal/coverage", &request)
-                .await
-            {
+            let (base, path) = (&endpoint.peer_base, "/internal/coverage");
+            let response = self.peers.post_json(base, path, &request, REQUEST_TIMEOUT);
+            if let Some(coverage) = response.await {
                 return Some((request.to, coverage));
             }
         }
         None
-    }
-
-    async fn post<T: DeserializeOwned>(
-        &self,
-        base: &str,
-        path: &str,
-        request: &impl Serialize,
-    ) -> Option<T> {
-        let body = Bytes::from(serde_json::to_vec(request).expect("plain data"));
-        let response = self
-            .peers
-            .post(base, path, body, REQUEST_TIMEOUT)
-            .await
-            .ok()?;
-        serde_json::from_slice(&response.body)
-            .ok()
-            .filter(|_| response.status.is_success())
     }
 }
