@@ -145,9 +145,7 @@ async fn acked_end(service: &Service, partition: TopicPartition) -> Option<Offse
         let found = broker.ends().at_leader(leader, partition).await?;
         return Some(found.ends.acked_end);
     }
-    let view = broker
-        .online_view(partition)
-        .filter(|view| view.role == Role::Leader)?;
+    let view = service.led_view(partition).ok()?;
 
     // A confirmation needs the whole ISR, but a cluster that has lost brokers needs a backup most.
     let is_survivor = entry.isr.iter().any(|id| !image.is_alive(*id))

@@ -151,11 +151,8 @@ async fn require_published(
 
     // `end` may come from a follower that does not know of the newest commit.
     let at = topic.partition(job.partition)?;
-    let ends = service.broker.ends().of_leaders([at].into()).await;
-    if ends
-        .get(&at)
-        .is_none_or(|it| job.offset < it.high_watermark)
-    {
+    let includes_job = |end| job.offset < end;
+    if includes_job(service.end_of(topic, at, includes_job).await?) {
         return Err(nobody(job.partition));
     }
 

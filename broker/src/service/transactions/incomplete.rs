@@ -108,10 +108,10 @@ impl Service {
         cx.audit_if_forbidden(ABORT, name, async { cx.may_manage_topic(name) })
             .await?;
         let at = self.topic(cx, name).await?.partition(partition)?;
-        let open = match self.leader(at) {
-            _ if !self.has_transactions() => Vec::new(),
-            Some(leader) => self.ask(leader, ListOpenTransactions).await?,
-            None => return Err(unavailable("the partition has no leader")),
+        let open = if self.has_transactions() {
+            self.ask_leader(at, ListOpenTransactions).await?
+        } else {
+            Vec::new()
         };
         let Some((_, producer, _)) = open
             .into_iter()
