@@ -197,9 +197,7 @@ impl Consumer {
     async fn next_batch(&mut self) -> Result<Batch, ConsumeError> {
         let called_at = Instant::now();
         loop {
-            if self.heartbeat.has_ended() {
-                return Err(ConsumeError::TakenOver);
-            }
+            self.heartbeat.require_id()?;
             if self.renewal_due() {
                 self.join(false).await?;
                 if self.releasing {
@@ -339,9 +337,7 @@ impl Consumer {
     }
 
     async fn commit_at(&mut self, partition: u32, offset: i64) -> Result<(), ConsumeError> {
-        if self.heartbeat.has_ended() {
-            return Err(ConsumeError::TakenOver);
-        }
+        self.heartbeat.require_id()?;
         self.places.committing(partition, offset);
         let sent = self
             .transport
@@ -354,15 +350,12 @@ impl Consumer {
                 Ok(())
             }
             Err(error) => {
-                let fenced = error.problem_code() == Some(ProblemCode::MemberFenced);
-                Err(match self.failure(error) {
-                    ConsumeError::Call(_) if fenced => {
-                        self.places.fenced(partition);
-                        self.assigned.retain(|assigned| *assigned != partition);
-                        ConsumeError::Fenced { partition }
-                    }
-                    error => error,
-                })
+                let error = self.failure(error).of_commit(partition);
+                if let ConsumeError::Fenced { .. } = error {
+                    self.places.fenced(partition);
+                    self.assigned.retain(|assigned| *assigned != partition);
+                }
+                Err(error)
             }
         }
     }
@@ -433,10 +426,9 @@ impl Consumer {
     /// Converts the error of a failed request into a `ConsumeError`. If another consumer has taken
     /// over this consumer's id, also cancels the requests in flight and stops the heartbeats.
     fn failure(&mut self, error: CallError) -> ConsumeError {
-        let error = ConsumeError::from(error);
+        let error = self.heartbeat.failure(error);
         if let ConsumeError::TakenOver = error {
             self.in_flight = InFlight::default();
-            self.heartbeat.end();
         }
         error
     }

@@ -30,6 +30,16 @@ pub enum ConsumeError {
 }
 
 impl ConsumeError {
+    /// Interprets the error of a commit in `partition`.
+    pub(super) fn of_commit(self, partition: u32) -> Self {
+        match self {
+            Self::Call(error) if error.problem_code() == Some(ProblemCode::MemberFenced) => {
+                Self::Fenced { partition }
+            }
+            error => error,
+        }
+    }
+
     /// Returns whether a broker rejected the request. After such a rejection, the consumer's
     /// requests for other partitions may still succeed.
     pub fn is_refusal(&self) -> bool {

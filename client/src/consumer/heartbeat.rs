@@ -1,7 +1,7 @@
 //! Renews a group session while the caller processes records.
 
 use super::{ConsumeError, Consumer};
-use crate::transport::{Request, Transport};
+use crate::transport::{CallError, Request, Transport};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -86,10 +86,22 @@ impl Heartbeat {
         self.work().renewal = None;
     }
 
-    /// Stops permanently, because another consumer has taken over the consumer id.
-    pub(super) fn end(&mut self) {
-        self.work().taken_over = true;
-        self.task = JoinSet::new();
+    /// Converts the error of a request. Stops permanently if another consumer has taken over the id.
+    pub(super) fn failure(&mut self, error: CallError) -> ConsumeError {
+        let error = ConsumeError::from(error);
+        if let ConsumeError::TakenOver = error {
+            self.work().taken_over = true;
+            self.task = JoinSet::new();
+        }
+        error
+    }
+
+    /// Fails if another consumer has taken over the consumer id.
+    pub(super) fn require_id(&self) -> Result<(), ConsumeError> {
+        if self.has_ended() {
+            return Err(ConsumeError::TakenOver);
+        }
+        Ok(())
     }
 
     /// Returns whether another consumer has taken over the consumer id.

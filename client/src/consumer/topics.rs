@@ -119,9 +119,7 @@ impl TopicsConsumer {
     }
 
     async fn request(&mut self, wait: Duration) -> Result<PolledTopics, ConsumeError> {
-        if self.heartbeat.has_ended() {
-            return Err(ConsumeError::TakenOver);
-        }
+        self.heartbeat.require_id()?;
 
         let request = self
             .reader
@@ -138,7 +136,7 @@ impl TopicsConsumer {
             .transport
             .send(with_filter(request, &self.filter))
             .await;
-        let response = sent.map_err(|error| self.failure(error))?;
+        let response = sent.map_err(|error| self.heartbeat.failure(error))?;
         let polled: PolledTopics = response.json()?;
 
         // A broker that is stopping responds at once, without progress.
@@ -180,9 +178,7 @@ impl TopicsConsumer {
     /// # Cancel safety
     /// See [`TopicsConsumer::commit`].
     pub async fn commit_first(&mut self, count: usize) -> Result<(), ConsumeError> {
-        if self.heartbeat.has_ended() {
-            return Err(ConsumeError::TakenOver);
-        }
+        self.heartbeat.require_id()?;
         self.mark_processed(count);
 
         let mut outcome = Ok(());
@@ -210,13 +206,10 @@ impl TopicsConsumer {
     /// Handles the outcome of one commit. It stays due only if repeating it may succeed.
     fn settle(&mut self, at: (TopicId, u32), error: Option<CallError>) -> Result<(), ConsumeError> {
         let code = error.as_ref().and_then(CallError::problem_code);
-        let outcome = match error.map(|error| self.failure(error)) {
+        let outcome = match error.map(|error| self.heartbeat.failure(error).of_commit(at.1)) {
             None => Ok(()),
             // The topic's offsets were deleted with it.
             Some(_) if code == Some(ProblemCode::TopicNotFound) => Ok(()),
-            Some(ConsumeError::Call(_)) if code == Some(ProblemCode::MemberFenced) => {
-                Err(ConsumeError::Fenced { partition: at.1 })
-            }
             Some(error) if error.is_refusal() => Err(error),
             Some(error) => return Err(error),
         };
@@ -271,15 +264,6 @@ impl TopicsConsumer {
             self.transport.send(request).await?;
         }
         Ok(())
-    }
-
-    /// Converts the error of a request, and stops the heartbeats after a takeover.
-    fn failure(&mut self, error: CallError) -> ConsumeError {
-        let error = ConsumeError::from(error);
-        if let ConsumeError::TakenOver = error {
-            self.heartbeat.end();
-        }
-        error
     }
 }
 
