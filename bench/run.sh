@@ -25,7 +25,7 @@ catch-up) bench/scripts/replication.sh catch-up ;;
 soak) bench/scripts/peers.sh --no-peers --soak-minutes "${MINUTES:-30}" "${@:2}" ;;
 mirror | storage-scale | key-lookup)
     program=$(release_program)
-    PUBSUB_PROGRAM=$program "bench/scripts/$name.py" "${@:2}"
+    PUBSUB_PROGRAM=$program PYTHONDONTWRITEBYTECODE=1 "bench/scripts/$name.py" "${@:2}"
     ;;
 noisy-tenant)
     program=$(release_program)

@@ -62,7 +62,8 @@ if [ "$mode" = run ]; then
 fi
 
 check_types() {
-    MYPYPATH=$PYTHONPATH mypy --strict --cache-dir "$place/mypy" --follow-imports silent "$root"/examples/orders/*.py &&
+    MYPYPATH=$PYTHONPATH mypy --strict --cache-dir "$place/mypy" --follow-imports silent "$root"/examples/orders/*.py \
+        "$root/bench/scripts/brokers.py" &&
         (cd "$work" && "$place/node_modules/.bin/tsc" --noEmit --strict --allowJs --checkJs --skipLibCheck \
             --maxNodeModuleJsDepth 5 --module nodenext --target es2022 orders/*.mjs)
 }

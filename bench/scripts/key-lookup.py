@@ -7,20 +7,17 @@ Needs Linux, and 1 GB of free space in TMPDIR. PUBSUB_PROGRAM names the program;
 
 from __future__ import annotations
 
-import contextlib
-import http.client
 import json
 import os
 import random
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
 from pathlib import Path
 
-PROGRAM = os.environ["PUBSUB_PROGRAM"]
+from brokers import call, peak_mib, single_broker, wait_until
+
 PORT = int(os.environ.get("PORT_BASE", "28400"))
 LARGE = int(os.environ.get("KEYS", "5000000"))
 TOPICS = {"small": LARGE // 100, "large": LARGE}
@@ -30,59 +27,32 @@ LOOKUPS_PER_ROUND = 200
 RATIO_MAX = 2
 MEMORY_MIB_MAX = 256
 
-connection = http.client.HTTPConnection("127.0.0.1", PORT, timeout=60)
-
-
-def call(method: str, path: str, body: str | None = None) -> bytes:
-    try:
-        connection.request(method, path, body, {"content-type": "application/json"})
-        response = connection.getresponse()
-        data = response.read()
-    except OSError:
-        connection.close()
-        raise
-    if response.status != http.HTTPStatus.OK:
-        raise OSError(f"{method} {path}: {response.status} {data.decode()}")
-    return data
-
-
-def wait_until(condition: Callable[[], object], seconds: float = 600) -> None:
-    deadline, last = time.monotonic() + seconds, "the condition is false"
-    while time.monotonic() < deadline:
-        try:
-            if condition():
-                return
-        except OSError as error:
-            last = str(error)
-        time.sleep(0.2)
-    sys.exit(f"timed out after {seconds} s: {last}")
-
 
 def fill(topic: str, keys: int) -> None:
     """Publish each key with its number as the value."""
-    wait_until(lambda: call("POST", f"/admin/topics?name={topic}&rf=1&wait=ready"), 60)
+    wait_until(lambda: call(PORT, "POST", f"/admin/topics?name={topic}&rf=1&wait=ready"), 60)
     path = f"/topics/{topic}/publish"
     for first in range(0, keys, BATCH_RECORDS):
         numbers = range(first, min(first + BATCH_RECORDS, keys))
         records = ",".join(f'{{"key":"customer-{number}","value":{number}}}' for number in numbers)
-        call("POST", path, f'{{"records":[{records}]}}')
+        call(PORT, "POST", path, f'{{"records":[{records}]}}'.encode())
 
 
 def compact(topic: str, keys: int) -> None:
     """Have the whole topic compacted and indexed at the same time, which needs the most memory, and wait for both."""
     path = f"/topics/{topic}/publish"
     # Only the last round of compaction learns of this record, which replaces the one at offset 1.
-    call("POST", path, '{"key": "customer-1", "value": 1}')
-    call("PATCH", f"/admin/topics/{topic}", '{"compact": true}')
+    call(PORT, "POST", path, b'{"key": "customer-1", "value": 1}')
+    call(PORT, "PATCH", f"/admin/topics/{topic}", b'{"compact": true}')
     second = f"/topics/{topic}/records?from=1&max_records=1"
-    wait_until(lambda: json.loads(call("GET", second))["records"][0]["offset"] > 1)
-    wait_until(lambda: look_up(topic, keys - 1))
+    wait_until(lambda: json.loads(call(PORT, "GET", second))["records"][0]["offset"] > 1, 600)
+    wait_until(lambda: look_up(topic, keys - 1), 600)
 
 
 def look_up(topic: str, number: int) -> float:
     """Return the seconds that a lookup takes."""
     began = time.perf_counter()
-    body = call("GET", f"/topics/{topic}/keys/customer-{number}")
+    body = call(PORT, "GET", f"/topics/{topic}/keys/customer-{number}")
     seconds = time.perf_counter() - began
     if json.loads(body)["value"] != number:
         sys.exit(f"customer-{number} in {topic} returned {body.decode()}")
@@ -99,11 +69,6 @@ def measure() -> float:
     for keys, times in zip(TOPICS.values(), zip(*rounds, strict=True), strict=True):
         print(f"lookup among {keys:,} keys: {statistics.median(times) * 1_000:.3f} ms")
     return statistics.median(large / small for small, large in rounds)
-
-
-def peak_mib(pid: int) -> float:
-    lines = Path(f"/proc/{pid}/status").read_text().splitlines()
-    return next(int(line.split()[1]) for line in lines if line.startswith("VmHWM")) / 1_024
 
 
 def run(data: str, pid: int) -> bool:
@@ -124,14 +89,8 @@ def run(data: str, pid: int) -> bool:
 
 
 def main() -> int:
-    with tempfile.TemporaryDirectory() as data, contextlib.ExitStack() as cleanup:
-        environment = {"BROKER_ID": 1, "VOTERS": 1, "DISCOVERY_URL": "", "PUBSUB_DATA_DIR": data, "PUBSUB_LOG": "warn"}
-        environment |= {"BROKER_HTTP_PORT": PORT, "ELECTION_PORT": PORT + 1, "PUBSUB_MIN_FREE_BYTES": 50_000_000}
-        broker = subprocess.Popen([PROGRAM, "run-broker"], env={name: str(value) for name, value in environment.items()})
-        cleanup.callback(broker.wait)
-        cleanup.callback(broker.kill)
-        wait_until(lambda: call("GET", "/readyz"), 60)
-        return 0 if run(data, broker.pid) else 1
+    with tempfile.TemporaryDirectory() as data, single_broker(PORT, Path(data)) as pid:
+        return 0 if run(data, pid) else 1
 
 
 if __name__ == "__main__":

@@ -10,13 +10,11 @@ from __future__ import annotations
 import argparse
 import contextlib
 import hashlib
-import http.client
 import json
 import os
 import queue
 import socket
 import struct
-import subprocess
 import sys
 import tempfile
 import threading
@@ -26,9 +24,9 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-PROGRAM = os.environ["PUBSUB_PROGRAM"]
+from brokers import HOST, call, peak_mib, start, wait_until
+
 PORT = int(os.environ.get("PORT_BASE", "28500"))
-HOST = "127.0.0.1"
 TOPIC = "mirrored"
 BATCH_TYPE = "application/vnd.pubsub.batch"
 HEADER_BYTES = 68
@@ -39,39 +37,6 @@ MEMORY_MIB_MAX = 256
 # These two are primes, so that all partitions are sampled, and each gets different batches.
 SAMPLE_EVERY = 7
 DISTINCT_BATCHES = 11
-
-local = threading.local()
-
-
-def call(port: int, method: str, path: str, body: bytes | None = None, media_type: str = "application/json") -> bytes:
-    """Send a request on this thread's connection to the port."""
-    connections = vars(local)
-    connection, used = connections.pop(str(port), (None, 0.0))
-    if connection and time.monotonic() - used > 5:
-        # The broker may have closed it.
-        connection.close()
-    connection = connection or http.client.HTTPConnection(HOST, port, timeout=60)
-
-    connection.request(method, path, body, {"accept" if body is None else "content-type": media_type})
-    response = connection.getresponse()
-    data = response.read()
-    connections[str(port)] = (connection, time.monotonic())
-    if response.status >= http.HTTPStatus.MULTIPLE_CHOICES:
-        raise OSError(f"{method} {path}: {response.status} {data.decode()}")
-    return data
-
-
-def wait_until(condition: Callable[[], Any], deadline: float | None = None) -> Any:
-    """Return the condition's first true result. By default, wait for a minute."""
-    deadline, last = deadline or time.monotonic() + 60, "the condition is false"
-    while time.monotonic() < deadline:
-        try:
-            if result := condition():
-                return result
-        except OSError as error:
-            last = str(error)
-        time.sleep(0.05)
-    raise TimeoutError(last)
 
 
 def background(work: Callable[..., None], *arguments: object) -> None:
@@ -120,15 +85,6 @@ class Link:
                 with self.lock:
                     self.bytes += len(data)
         in_flight.put((0, b""))
-
-
-def start(stack: contextlib.ExitStack, arguments: list[str], environment: dict[str, object]) -> int:
-    """Run the program until the stack is closed, and return its process id."""
-    variables = {name: str(value) for name, value in environment.items()}
-    process = subprocess.Popen([PROGRAM, *arguments], env={"PUBSUB_LOG": "error", **variables})
-    stack.callback(process.wait)
-    stack.callback(process.kill)
-    return process.pid
 
 
 class Cluster:
@@ -190,7 +146,7 @@ def random_batch(records: int) -> bytes:
 def lag(port: int, partition: int, offset: int, acknowledged: float) -> float:
     """Return the time from a record's acknowledgement until the target serves it."""
     path = f"/topics/{TOPIC}/records?partition={partition}&from={offset}&max_records=1&wait_ms=1000"
-    wait_until(lambda: json.loads(call(port, "GET", path))["records"], acknowledged + 60)
+    wait_until(lambda: json.loads(call(port, "GET", path))["records"], acknowledged + 60 - time.monotonic())
     return time.monotonic() - acknowledged
 
 
@@ -232,13 +188,6 @@ def content(port: int, partition: int) -> tuple[int, bytes]:
             digest.update(page[HEADER_BYTES:length])
             end, page = offset + count, page[length:]
     return end, digest.digest()
-
-
-def peak_mib(pid: int) -> float:
-    for line in Path(f"/proc/{pid}/status").read_text().splitlines():
-        if line.startswith("VmHWM"):
-            return int(line.split()[1]) / 1_024
-    raise OSError("the mirror has exited")
 
 
 def check(text: str, holds: bool) -> bool:

@@ -16,53 +16,17 @@ import subprocess
 import sys
 import tempfile
 import time
-import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
-PROGRAM = os.environ["PUBSUB_PROGRAM"]
+from brokers import PROGRAM, call, peak_mib, single_broker, statistic, wait_until
+
 PORT = int(os.environ.get("PORT_BASE", "28300"))
 GIGABYTES = float(os.environ.get("GIGABYTES", "10"))
 URL = f"http://127.0.0.1:{PORT}"
 MB = 1_000_000
 PARTITIONS = 3_000
 RETENTION_SECONDS = 6
-
-
-def wait_until(condition: Callable[[], object], seconds: float = 120) -> float:
-    began = time.monotonic()
-    while True:
-        with contextlib.suppress(OSError):
-            if condition():
-                return time.monotonic() - began
-        if time.monotonic() - began > seconds:
-            sys.exit(f"timed out after {seconds} s")
-        time.sleep(0.1)
-
-
-def call(method: str, path: str, body: bytes | None = None) -> bytes:
-    request = urllib.request.Request(URL + path, body, {"content-type": "application/json"}, method=method)
-    with urllib.request.urlopen(request, timeout=60) as response:
-        return bytes(response.read())
-
-
-@contextlib.contextmanager
-def broker(data: Path, program: str = PROGRAM) -> Iterator[int]:
-    """Run a broker, and kill it at the end, so that the next start has to recover."""
-    environment = {"BROKER_ID": 1, "VOTERS": 1, "DISCOVERY_URL": "", "PUBSUB_DATA_DIR": data, "PUBSUB_LOG": "warn"}
-    environment |= {"BROKER_HTTP_PORT": PORT, "ELECTION_PORT": PORT + 1, "PUBSUB_MIN_FREE_BYTES": 50 * MB}
-    process = subprocess.Popen([program, "run-broker"], env={name: str(value) for name, value in environment.items()})
-    try:
-        wait_until(lambda: call("GET", "/readyz"))
-        yield process.pid
-    finally:
-        process.kill()
-        process.wait()
-
-
-def statistic(pid: int, file: str, name: str) -> int:
-    lines = Path(f"/proc/{pid}/{file}").read_text().splitlines()
-    return next(int(line.split()[1]) for line in lines if line.startswith(name))
 
 
 def disk_bytes(data: Path) -> int:
@@ -78,14 +42,14 @@ def spread(topic: str, seconds: float) -> None:
     until, sent = time.monotonic() + seconds, 0
     while time.monotonic() < until:
         records = [{"key": str(sent + index), "value": "x" * 1_000} for index in range(500)]
-        call("POST", f"/topics/{topic}/publish", json.dumps({"records": records}).encode())
+        call(PORT, "POST", f"/topics/{topic}/publish", json.dumps({"records": records}).encode())
         sent += len(records)
 
 
 def fill(topic: str, records: int, value_bytes: int) -> None:
     """Publish one request of records without keys."""
     values = [{"value": "x" * (value_bytes - 2)}] * records
-    call("POST", f"/topics/{topic}/publish", json.dumps({"records": values}).encode())
+    call(PORT, "POST", f"/topics/{topic}/publish", json.dumps({"records": values}).encode())
 
 
 def check(name: str, value: float, limit: float) -> bool:
@@ -94,30 +58,32 @@ def check(name: str, value: float, limit: float) -> bool:
 
 
 def large_volume(data: Path) -> list[bool]:
-    with broker(data) as pid:
-        wait_until(lambda: call("POST", "/admin/topics?name=large&rf=1"))
-        call("POST", "/admin/topics?name=small&rf=1&partitions=100")
+    with single_broker(PORT, data) as pid:
+        wait_until(lambda: call(PORT, "POST", "/admin/topics?name=large&rf=1"))
+        call(PORT, "POST", "/admin/topics?name=small&rf=1&partitions=100")
         spread("small", 5)
         while disk_bytes(data) < GIGABYTES * 1_000 * MB:
             bulk = ["bench", "bulk", "--brokers", URL, "--topic", "large", "--clients", "2", "--bytes", "1000"]
             subprocess.run([PROGRAM, *bulk, "--seconds", "3"], check=True, stdout=subprocess.DEVNULL)
-        results = [check("peak memory while filling, MiB", statistic(pid, "status", "VmHWM") / 1_024, 256)]
-    with broker(data) as pid:
+        results = [check("peak memory while filling, MiB", peak_mib(pid), 256)]
+    with single_broker(PORT, data) as pid:
         read, before = statistic(pid, "io", "rchar"), disk_bytes(data)
         results.append(check(f"read at startup with {before // MB} MB, MB", read / MB, 100))
-        wait_until(lambda: call("DELETE", "/admin/topics/large"))
-        seconds = wait_until(lambda: len(list(data.glob("segments/*"))) < 20 and disk_bytes(data) < before / 10)
+        wait_until(lambda: call(PORT, "DELETE", "/admin/topics/large"))
+        began = time.monotonic()
+        wait_until(lambda: len(list(data.glob("segments/*"))) < 20 and disk_bytes(data) < before / 10)
+        seconds = time.monotonic() - began
         results.append(check("time to return a deleted topic's space, s", seconds, 20))
         results.append(check("read meanwhile, MB", (statistic(pid, "io", "rchar") - read) / MB, 20))
     return results
 
 
 def retention(data: Path) -> list[bool]:
-    with broker(data) as pid:
+    with single_broker(PORT, data) as pid:
         settings = f"rf=1&partitions=1000&retention_ms={RETENTION_SECONDS * 1_000}"
         topics = [f"aged-{number}" for number in range(PARTITIONS // 1_000)]
         for topic in topics:
-            wait_until(lambda topic=topic: call("POST", f"/admin/topics?name={topic}&{settings}"))
+            wait_until(lambda topic=topic: call(PORT, "POST", f"/admin/topics?name={topic}&{settings}"))
         peaks = []
         for _ in range(12):
             sizes = []
@@ -128,7 +94,7 @@ def retention(data: Path) -> list[bool]:
         print(f"peak disk use in each retention period, MB: {peaks}")
         return [
             check("disk use in the last five periods / the five before", max(peaks[7:]) / max(peaks[2:7]), 1.3),
-            check(f"peak memory with {PARTITIONS} partitions, MiB", statistic(pid, "status", "VmHWM") / 1_024, 256),
+            check(f"peak memory with {PARTITIONS} partitions, MiB", peak_mib(pid), 256),
         ]
 
 
@@ -137,13 +103,13 @@ def sizing(data: Path) -> list[bool]:
     results = []
     for batch, value_bytes in [(1, 100), (1, 1_000), (100, 100), (100, 1_000), (1, 8_200), (1, 20_000)]:
         directory = data / f"{batch}-{value_bytes}"
-        with broker(directory), contextlib.closing(sqlite3.connect(directory / "pubsub.sqlite")) as catalog:
-            wait_until(lambda: call("POST", "/admin/topics?name=sized&rf=1&partitions=1000"))
+        with single_broker(PORT, directory), contextlib.closing(sqlite3.connect(directory / "pubsub.sqlite")) as catalog:
+            wait_until(lambda: call(PORT, "POST", "/admin/topics?name=sized&rf=1&partitions=1000"))
             keys = 1 if batch > 1 else min(200, 200_000 // value_bytes)
             records = [{"key": f"{key:04}", "value": "x" * (value_bytes - 2)} for key in range(keys)] * batch
             body, moved = json.dumps({"records": records}).encode(), 0
             while not moved:
-                call("POST", "/topics/sized/publish", body)
+                call(PORT, "POST", "/topics/sized/publish", body)
                 (moved,) = catalog.execute("SELECT count(*) FROM extent").fetchone()
             empty = "SELECT min((SELECT count(*) FROM head_0), (SELECT count(*) FROM head_1)) = 0"
             wait_until(lambda empty=empty: catalog.execute(empty).fetchone()[0])
@@ -173,12 +139,12 @@ def migration(data: Path) -> list[bool]:
     released = subprocess.check_output([Path(__file__).resolve().parents[2] / "scripts/released.sh", "6317a83"], text=True).strip()
     with mounted(data, 1_000 * MB) as volume:
         published = 0
-        with broker(volume, released):
-            wait_until(lambda: call("POST", "/admin/topics?name=old&rf=1&partitions=10"))
+        with single_broker(PORT, volume, released):
+            wait_until(lambda: call(PORT, "POST", "/admin/topics?name=old&rf=1&partitions=10"))
             while (usage := shutil.disk_usage(volume)).free > usage.total / 10:
                 fill("old", 100, 10_000)
                 published += 100
-        with broker(volume):
+        with single_broker(PORT, volume):
             began, old_file = time.monotonic(), volume / "segments/00000000.sqlite"
             while old_file.exists() and time.monotonic() - began < 600:
                 fill("old", 1, 100)
