@@ -305,7 +305,7 @@ impl Conversation {
                     // Close the connection if the tenant is over its connection quota. Clients
                     // reconnect after a closed connection, whereas they would give up after a SASL
                     // error.
-                    self.kafka.service.admit_connection(&self.cx).map_err(Ended::OverQuota)?;
+                    self.kafka.service.quotas.admit_connection(&self.cx).map_err(Ended::OverQuota)?;
                     answers.push_back(self.respond(reply, lease).boxed());
                 }
                 () = &mut closed => return Err(Ended::Stalled),

@@ -53,9 +53,7 @@ pub(crate) struct ServiceState {
     matches: read::selection::Matches,
     pub(crate) memory: Memory,
     fetch_sessions: read::fetch::session_pool::SessionPool,
-    quotas: limits::quotas::Quotas,
-    /// How much each end user has scanned.
-    scans: access::end_users::scans::Scans,
+    pub(crate) quotas: limits::quotas::Quotas,
     /// Until when a request for an end user's token waits for [`Feature::EncryptedIssuers`].
     issuers_wait_until: OnceLock<Instant>,
     /// The pages of progress that running backups have not requested yet.
@@ -75,14 +73,14 @@ impl Deref for Service {
 impl Service {
     pub(crate) fn new(broker: Broker, access: Access) -> Self {
         let id = broker.id();
+        let handles = &broker.inner;
         let members = Members::spawn(broker.clone());
         let group_reporter = monitoring::console::groups::spawn_reporter(broker.clone());
         let memory = Memory::with_tenants(
-            broker.inner.metrics.stalled_connections_closed.clone(),
-            broker.inner.control.images.clone(),
+            handles.metrics.stalled_connections_closed.clone(),
+            handles.control.images.clone(),
         );
         Self(Arc::new(ServiceState {
-            broker,
             id,
             access,
             members,
@@ -91,12 +89,12 @@ impl Service {
             tails: read::tails::Tails::default(),
             matches: read::selection::Matches::default(),
             fetch_sessions: read::fetch::session_pool::SessionPool::new(),
-            quotas: limits::quotas::Quotas::default(),
-            scans: access::end_users::scans::Scans::default(),
+            quotas: limits::quotas::Quotas::new(handles),
             issuers_wait_until: OnceLock::new(),
             progress_pages: backup::progress::KeptPages::default(),
             group_reporter,
             memory,
+            broker,
         }))
     }
 

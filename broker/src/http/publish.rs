@@ -131,7 +131,8 @@ pub(crate) async fn publish(
             .partition(partition)
             .map_err(|error| if forwarded { soon() } else { error })?;
     }
-    app.admit_publish(&bytes.cx, &name, bytes.body.len())?;
+    app.quotas
+        .admit_publish(&bytes.cx, &name, bytes.body.len())?;
     let config = &topic.entry.config;
     let expanded = expansion(&bytes.body).map(|length| length.min(config.batch_bytes_max()));
     if let Some(length) = expanded {
@@ -141,7 +142,7 @@ pub(crate) async fn publish(
     if let Body::Batch { plain, .. } = &body {
         // The quota counts the uncompressed size of records, so also charge the bytes that
         // decompression added.
-        app.charge(
+        app.quotas.charge(
             &bytes.cx,
             &name,
             Rate::Publish,

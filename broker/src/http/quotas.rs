@@ -49,17 +49,21 @@ pub(super) fn screen(
         });
     }
 
-    if !service.has_tenants() {
+    if !service.quotas.has_tenants() {
         return Ok(());
     }
-    service.admit_connection(cx).map_err(|error| Refusal {
-        error,
-        closes: true,
-    })?;
+    service
+        .quotas
+        .admit_connection(cx)
+        .map_err(|error| Refusal {
+            error,
+            closes: true,
+        })?;
     let Some(topic) = writes_to() else {
         return Ok(());
     };
     service
+        .quotas
         .admit_publish(cx, &topic, 0)
         .map_err(|error| Refusal {
             error,

@@ -157,7 +157,7 @@ impl Conversation {
             }
 
             let names = plan.topics.iter().map(|topic| topic.name.as_str());
-            let exceeded = service.throttle(&cx, names, Rate::Read);
+            let exceeded = service.quotas.throttle(&cx, names, Rate::Read);
             let throttle_ms = throttle.mute(exceeded);
 
             let session = Ok(session_id);

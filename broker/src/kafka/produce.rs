@@ -152,6 +152,7 @@ impl Conversation {
         let exceeded = self
             .kafka
             .service
+            .quotas
             .throttle(&self.cx, written_topics, Rate::Publish);
         let throttle_ms = self.throttle.mute(exceeded);
 
@@ -192,7 +193,9 @@ impl Conversation {
         let service = self.kafka.service.clone();
         let topic = self.topic_by_key(key, Service::topic_to_publish);
         let topic = topic.map_err(|error| failed_lookup(key, index, &error))?;
-        service.charge(&self.cx, topic.name.as_str(), Rate::Publish, records.len());
+        service
+            .quotas
+            .charge(&self.cx, topic.name.as_str(), Rate::Publish, records.len());
 
         let partition = u32::try_from(index).ok();
         let at = partition.and_then(|partition| topic.partition(partition).ok());
@@ -313,6 +316,7 @@ impl Kafka {
         // compression saved.
         let saved = sizes.uncompressed_bytes.saturating_sub(records.len());
         self.service
+            .quotas
             .charge(cx, topic.name.as_str(), Rate::Publish, saved);
 
         check_record_size(

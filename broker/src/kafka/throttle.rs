@@ -64,7 +64,7 @@ impl Throttle {
         frames: &mut Frames<impl AsyncRead + Unpin>,
         login_deadline: Option<Instant>,
     ) -> Result<Option<Frame>, FrameError> {
-        if login_deadline.is_none() && !frames.holds_memory() && service.has_tenants() {
+        if login_deadline.is_none() && !frames.holds_memory() && service.quotas.has_tenants() {
             // Wait for the start of the next request before waiting out the throttle time. This
             // detects a client that has disconnected, so that it stops counting against the
             // connection quota.
@@ -76,12 +76,16 @@ impl Throttle {
             if api == Api::Produce as i16
                 && !std::mem::replace(&mut self.state().has_produced, true)
             {
-                self.mute(service.throttle(cx, std::iter::empty(), Rate::Publish));
+                self.mute(
+                    service
+                        .quotas
+                        .throttle(cx, std::iter::empty(), Rate::Publish),
+                );
             }
             let muted = self.state().muted.clone();
             if let Some((exceeded, until)) = muted {
                 frames.restart_timeout();
-                Box::pin(service.wait_out(&exceeded, until)).await;
+                Box::pin(service.quotas.wait_out(&exceeded, until)).await;
                 self.state().muted = None;
             }
         }

@@ -205,7 +205,7 @@ impl Service {
             return Ok(Vec::new());
         }
 
-        let _waiting = self.admit_changes(cx, changes.len())?;
+        let _waiting = self.quotas.admit_changes(cx, changes.len())?;
 
         // An older controller could not decode such a change.
         if changes.iter().any(|it| retention_groups(it).is_some()) {

@@ -85,6 +85,7 @@ impl Service {
         cx.may_consume(name, None)?;
         let topic = self.user_topic(cx, name).await?;
         let quota_bytes = self
+            .quotas
             .admit_read(cx, std::slice::from_ref(&topic), Instant::now())
             .await?;
         let sources = self.delay_sources().await?;
@@ -109,7 +110,7 @@ impl Service {
         let bytes = records
             .map(|it| it.key.map_or(0, <[u8]>::len) + it.headers.len() + it.value.len())
             .sum();
-        self.charge(cx, name, Rate::Read, bytes);
+        self.quotas.charge(cx, name, Rate::Read, bytes);
         Ok(PendingPage {
             count,
             publishes,

@@ -180,7 +180,7 @@ impl Monitor<'_> {
         let memory = &self.0.memory;
         show_lags(broker);
         show_state(broker);
-        self.0.show_tenants();
+        self.0.quotas.show_tenants();
         self.show_pools();
         let metrics = &broker.inner.metrics;
         let usage = self.0.tail_usage();
@@ -209,7 +209,7 @@ impl Monitor<'_> {
         self.show_pool(Pool::ResponseMemory, responses, Priority::Other.ceiling());
         let delayed = self.0.broker.inner.delayed.fullest();
         self.show_pool(Pool::DelayedPublishes, delayed, DELAY_WAITING_MAX);
-        self.0.show_waiting_changes();
+        self.0.quotas.show_waiting_changes();
         self.0.show_fetch_sessions();
 
         if let Some(image) = self.0.broker.image() {

@@ -362,7 +362,7 @@ impl Service {
         } = options;
 
         cx.may_publish(topic.name.as_str())?;
-        self.admit_storage(cx, topic)?;
+        self.quotas.admit_storage(cx, topic)?;
         if self.is_stale(at) {
             return Err(self.cut_off().partition(at.partition));
         }

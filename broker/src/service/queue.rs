@@ -109,6 +109,7 @@ pub(crate) async fn take(
     // and the finished jobs would be redelivered.
     if verdicts.count() > 0
         && service
+            .quotas
             .throttle(cx, std::iter::once(topic.name.as_str()), Rate::Read)
             .is_some()
     {
@@ -131,6 +132,7 @@ pub(crate) async fn take(
     }
 
     service
+        .quotas
         .admit_read(cx, std::slice::from_ref(&topic), deadline)
         .await?;
 

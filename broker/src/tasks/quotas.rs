@@ -18,7 +18,7 @@ pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::
     while cancel.run_until_cancelled(ticks.tick()).await.is_some() {
         // Run one more exchange after the last tenant is deleted, so that this broker discards that
         // tenant's recorded usage.
-        let has_tenants = service.has_tenants();
+        let has_tenants = service.quotas.has_tenants();
         if std::mem::replace(&mut had_tenants, has_tenants) || has_tenants {
             cancel.run_until_cancelled(service.exchange_usage()).await;
         }

@@ -128,7 +128,7 @@ impl Publish<'_> {
         let traced = self
             .trace?
             .added_to(plain, self.topic.entry.config.record_bytes_max())?;
-        self.app.charge(
+        self.app.quotas.charge(
             self.cx,
             self.topic.name.as_str(),
             Rate::Publish,

@@ -95,7 +95,7 @@ pub(crate) async fn poll(State(app): State<App>, call: Call) -> ServiceResult<Re
     let filled = poll.run().await?;
     let (response, delivered) = respond(name, app.id, filled, &wanted);
     if wanted.filter.is_empty() {
-        app.charge(&cx, name, Rate::Read, delivered);
+        app.quotas.charge(&cx, name, Rate::Read, delivered);
     }
     Ok(response)
 }

@@ -192,7 +192,8 @@ pub(crate) async fn records(
     };
     let (response, delivered) = respond(&topic, cursor, page, &wanted, form, lease);
     if wanted.filter.is_empty() {
-        app.charge(&cx, topic.name.as_str(), Rate::Read, delivered);
+        app.quotas
+            .charge(&cx, topic.name.as_str(), Rate::Read, delivered);
     }
     Ok(response)
 }

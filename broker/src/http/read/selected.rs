@@ -90,7 +90,8 @@ pub(super) async fn poll(app: &App, cx: &Context, wanted: &PollOptions) -> Servi
         let before = records.delivered;
         let next_offset = records.write(&mut out, page, Some(entry.topic.as_str()));
         if wanted.filter.is_empty() {
-            app.charge(cx, &entry.topic, Rate::Read, records.delivered - before);
+            app.quotas
+                .charge(cx, &entry.topic, Rate::Read, records.delivered - before);
         }
 
         position.set(cursor.at.topic, page.partition, Some(next_offset));

@@ -227,9 +227,11 @@ async fn open(
         Source::Topic(topic, _) => topic.name.as_str(),
         Source::Selector(selector, _) => selector.items().next().unwrap_or_default(),
     };
-    let tenant = app.charged_tenant(&cx, topic);
+    let tenant = app.quotas.charged_tenant(&cx, topic);
     let slot = app.record_streams.enter_for(Holder {
-        percent: tenant.as_deref().and_then(|name| app.pool_percent(name)),
+        percent: tenant
+            .as_deref()
+            .and_then(|name| app.quotas.pool_percent(name)),
         tenant: tenant.map(Into::into),
         end_user: cx.end_user(),
     })?;

@@ -107,7 +107,7 @@ impl Conversation {
             let mut throttle_ms = 0;
             if !served.topics.is_empty() {
                 let names = served.topics.iter().map(|topic| topic.name.as_str());
-                throttle_ms = throttle.mute(service.throttle(&cx, names, Rate::Read));
+                throttle_ms = throttle.mute(service.quotas.throttle(&cx, names, Rate::Read));
             }
             let results = served.partitions.into_iter();
             let response = Response {

@@ -1,7 +1,5 @@
 //! Issues tokens for end users, and admits their holders to reads that apply a filter.
 
-pub(in crate::service) mod scans;
-
 use crate::auth::{Denied, Principal, Scope};
 use crate::service::Service;
 use crate::service::context::Context;

@@ -61,7 +61,7 @@ impl Service {
         if !cx.principal.holds(Action::Manage, What::Cluster) {
             tenant.members = Members::default();
         }
-        TenantDescription::new(name.to_owned(), tenant, self.tenant_usage(name))
+        TenantDescription::new(name.to_owned(), tenant, self.quotas.tenant_usage(name))
     }
 
     /// Rejects a change that chooses the brokers for a tenant's topic, unless the caller has

@@ -25,7 +25,7 @@ pub(crate) async fn export(
     cursor: u64,
 ) -> ServiceResult<DelayedPage> {
     let partition = partition_of_cursor(service, DELAY_TOPIC, cursor).await?;
-    service.admit_read(cx, &[], Instant::now()).await?;
+    service.quotas.admit_read(cx, &[], Instant::now()).await?;
     let Some(partition) = partition else {
         return Ok(DelayedPage::default());
     };
@@ -36,7 +36,9 @@ pub(crate) async fn export(
     page.deliveries
         .retain(|delivery| may_read(&cx.principal, &delivery.topic));
     for delayed in &page.added {
-        service.charge(cx, &delayed.topic, Rate::Read, delayed.batch.len());
+        service
+            .quotas
+            .charge(cx, &delayed.topic, Rate::Read, delayed.batch.len());
     }
     Ok(page)
 }
@@ -63,7 +65,9 @@ pub(crate) async fn import(
         .await?;
     let batch = backup::delayed_import_batch(&import, to, known_at, crate::clock::trusted_ms())
         .map_err(|error| invalid(&error))?;
-    service.admit_publish(cx, name, batch.bytes().len())?;
+    service
+        .quotas
+        .admit_publish(cx, name, batch.bytes().len())?;
     let end = u64::from(import.sequence) + u64::from(batch.count());
     match service
         .append_internal(&delays, partition_of(to), batch, COMMIT_WAIT)

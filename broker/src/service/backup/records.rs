@@ -36,6 +36,7 @@ pub(crate) async fn export(
     let topic = service.user_topic(cx, name).await?;
     let partition = topic.partition_or_only(partition, "query")?;
     service
+        .quotas
         .admit_read(cx, std::slice::from_ref(&topic), Instant::now())
         .await?;
     let (lease, bytes_max) = service
@@ -50,7 +51,7 @@ pub(crate) async fn export(
 
     let (head, batches) = page.split();
     let body = Bytes::from(batches.concat());
-    service.charge(cx, name, Rate::Read, body.len());
+    service.quotas.charge(cx, name, Rate::Read, body.len());
     Ok((head, body, lease))
 }
 
@@ -79,7 +80,7 @@ pub(crate) async fn import(
     let partition = import_topic(service, name, cx)
         .await?
         .partition_or_only(partition, "query")?;
-    service.admit_publish(cx, name, body.len())?;
+    service.quotas.admit_publish(cx, name, body.len())?;
 
     let (from, end) = range;
     let import = ImportRecords {

@@ -5,11 +5,13 @@
 //! tenant, or against the topic's tenant if the caller has no tenant. If the cluster has no
 //! tenants, every function in this module returns after a single check of the cluster metadata.
 
-mod usage;
+mod scans;
+pub(crate) mod usage;
 
 use crate::auth::{EndUser, Principal};
+use crate::cluster::broker::Inner;
+use crate::metrics::Metrics;
 use crate::net::connection::{Connection, Loan};
-use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::limits::holdings::{Claim, Holder, Holdings};
@@ -24,7 +26,9 @@ use pubsub_core::wire::error::ProblemCode;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 /// Maximum `Retry-After` of a read, in milliseconds. It is short enough that a group member does
 /// not lose its session while it waits.
@@ -35,20 +39,16 @@ const READ_RETRY_MS_MAX: u64 = pubsub_core::limits::GROUP_SESSION_MS / 3;
 const RESPONSES_PER_SECOND: u64 = 4;
 
 /// The state of quotas on this broker.
-pub(in crate::service) struct Quotas {
+pub(crate) struct Quotas {
+    images: watch::Receiver<Option<Arc<Image>>>,
+    metrics: Arc<Metrics>,
+    stopping: CancellationToken,
+    started: Instant,
+    scans: scans::Scans,
     state: Mutex<State>,
     /// The administrative changes that wait for the controller. On the controller, these include
     /// the changes that other brokers have forwarded.
     changes: Holdings,
-}
-
-impl Default for Quotas {
-    fn default() -> Self {
-        Self {
-            state: Mutex::default(),
-            changes: Holdings::new(INBOX_MAX),
-        }
-    }
 }
 
 #[derive(Default)]
@@ -191,12 +191,25 @@ impl<'a> Accounts<'a> {
     }
 }
 
-impl Service {
+impl Quotas {
+    pub(in crate::service) fn new(broker: &Inner) -> Self {
+        Self {
+            images: broker.control.images.clone(),
+            metrics: Arc::clone(&broker.metrics),
+            stopping: broker.stopping.clone(),
+            started: broker.started,
+            scans: scans::Scans::default(),
+            state: Mutex::default(),
+            changes: Holdings::new(INBOX_MAX),
+        }
+    }
+
+    fn image(&self) -> Option<Arc<Image>> {
+        self.images.borrow().clone()
+    }
+
     pub(crate) fn has_tenants(&self) -> bool {
-        self.broker
-            .inner
-            .control
-            .images
+        self.images
             .borrow()
             .as_ref()
             .is_some_and(|image| !image.tenants.is_empty())
@@ -205,7 +218,7 @@ impl Service {
     /// Runs `act` on the quota state, configured with the tenants of the newest cluster metadata.
     /// Returns `None` if this broker has no metadata yet.
     fn with_accounts<T>(&self, act: impl FnOnce(&mut Accounts<'_>) -> T) -> Option<T> {
-        let state = self.quotas.state.lock();
+        let state = self.state.lock();
         let mut state = state.unwrap_or_else(PoisonError::into_inner);
         let State {
             ledger,
@@ -214,9 +227,8 @@ impl Service {
         } = &mut *state;
         // Read the metadata and the clock while holding the lock, so that the ledger never sees an
         // older value after a newer one.
-        let image = self.broker.image()?;
-        let now =
-            u64::try_from(self.broker.inner.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let image = self.image()?;
+        let now = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         ledger.configure(now, &image.tenants);
         Some(act(&mut Accounts {
             ledger,
@@ -227,7 +239,7 @@ impl Service {
         }))
     }
 
-    /// Like [`Service::with_accounts`], but `act` also receives the `Payer`, which determines the
+    /// Like [`Self::with_accounts`], but `act` also receives the `Payer`, which determines the
     /// tenant to charge for the caller's requests. Returns `None` if the cluster has no tenants.
     fn with_payer<T>(
         &self,
@@ -247,7 +259,7 @@ impl Service {
 
     /// Returns a tenant's quota on the shared pools, if it has one.
     pub(crate) fn pool_percent(&self, tenant: &str) -> Option<u64> {
-        let image = self.broker.image()?;
+        let image = self.image()?;
         image.tenants.get(tenant)?.quotas.pool_percent
     }
 
@@ -260,9 +272,9 @@ impl Service {
         cx: &Context,
         count: usize,
     ) -> ServiceResult<Claim> {
-        let image = self.broker.image();
+        let image = self.image();
         let holder = image.and_then(|image| Holder::of(&cx.principal, &image));
-        let changes = &self.quotas.changes;
+        let changes = &self.changes;
 
         let mut claim = changes.claim(holder.as_ref());
         if claim.try_resize(changes.total(), count) {
@@ -276,8 +288,8 @@ impl Service {
 
     /// Sets the metrics of the changes that wait for the controller.
     pub(in crate::service) fn show_waiting_changes(&self) {
-        let pools = &self.broker.inner.metrics.pools;
-        pools.set(Pool::AdminChanges, self.quotas.changes.total(), INBOX_MAX);
+        let pools = &self.metrics.pools;
+        pools.set(Pool::AdminChanges, self.changes.total(), INBOX_MAX);
     }
 
     /// Checks a whole publish request against the quotas, and counts its bytes against the publish
@@ -403,7 +415,8 @@ impl Service {
                     .is_err()
             })
         };
-        while Instant::now() < until && !self.is_stopping() && is_exceeded() == Some(true) {
+        while Instant::now() < until && !self.stopping.is_cancelled() && is_exceeded() == Some(true)
+        {
             tokio::time::sleep_until(
                 until.min(Instant::now() + Duration::from_millis(EXCHANGE_MS / 2)),
             )

@@ -68,7 +68,9 @@ pub(crate) async fn export(
         if has_news || Instant::now() >= deadline {
             authorize()?;
             for (position, (_, batches)) in positions.iter().zip(&pages) {
-                service.charge(cx, position.topic.as_str(), Rate::Read, batches.len());
+                service
+                    .quotas
+                    .charge(cx, position.topic.as_str(), Rate::Read, batches.len());
             }
             return Ok((lease, frame(&pages)));
         }
@@ -142,7 +144,7 @@ async fn read_once(
     }
 
     let topics: Vec<Topic> = topics.into_values().collect();
-    let quota_bytes = service.admit_read(cx, &topics, deadline).await?;
+    let quota_bytes = service.quotas.admit_read(cx, &topics, deadline).await?;
     let partitions: Vec<_> = by_leader
         .iter()
         .flat_map(|(_, all)| all.iter().map(|(_, (at, _))| *at))

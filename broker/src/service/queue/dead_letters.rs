@@ -338,13 +338,13 @@ pub(crate) fn obstacle(
 /// Returns an explanation if the storage quota of the owner of `to` has no space for the group's
 /// dead letters, or if that is not known yet.
 fn over_quota(service: &Service, image: &Image, to: &TopicName, group: &GroupId) -> Option<String> {
-    if service.dead_letters_await_usage(to.as_str(), group) {
+    if service.quotas.dead_letters_await_usage(to.as_str(), group) {
         return Some(format!(
             "the brokers are still counting the stored bytes of the tenant that owns topic {to}"
         ));
     }
 
-    let exceeded = service.dead_letter_limit(to.as_str(), group)?;
+    let exceeded = service.quotas.dead_letter_limit(to.as_str(), group)?;
     let group_tenant = image.tenants.of(group.as_str());
     if group_tenant.is_some_and(|(name, _)| name == exceeded.tenant) {
         return Some(format!("{exceeded}, and stores twice that or more"));

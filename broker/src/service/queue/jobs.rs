@@ -131,6 +131,7 @@ pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> ReadJobs 
     let topic = taking.topic.name.as_str();
     taking
         .service
+        .quotas
         .charge(&taking.cx, topic, Rate::Read, stored_bytes);
 
     ReadJobs {

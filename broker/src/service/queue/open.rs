@@ -120,7 +120,9 @@ pub(crate) async fn find(
         record.key.map_or(0, <[u8]>::len) + record.headers.len() + record.value.len()
     });
     let bytes = FRAME_BYTES + content_bytes.unwrap_or_default();
-    service.charge(cx, topic.name.as_str(), Rate::Read, bytes);
+    service
+        .quotas
+        .charge(cx, topic.name.as_str(), Rate::Read, bytes);
 
     let stage = standing.stage(content_bytes.is_some());
     let mut detail = JobDetail::new(group.to_string(), topic.name.to_string(), id, stage);

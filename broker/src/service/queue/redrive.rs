@@ -385,7 +385,9 @@ impl Redrive<'_> {
         } = &self.source;
         if !plan.candidates.is_empty() {
             let bytes = plan.candidates.iter().map(|one| one.bytes).sum();
-            service.admit_publish(cx, topic.name.as_str(), bytes)?;
+            service
+                .quotas
+                .admit_publish(cx, topic.name.as_str(), bytes)?;
         }
         discard::reinstate(&self.source, &self.excluded, &plan).await?;
 

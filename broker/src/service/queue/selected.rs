@@ -79,6 +79,7 @@ pub(super) async fn take(
     let resolved = taking.resolve().await?;
     service.allow_selectors().await?;
     service
+        .quotas
         .admit_read(cx, &resolved.topics, taking.deadline)
         .await?;
 

@@ -66,7 +66,8 @@ impl Service {
         let topic = self.compacted_topic(cx, name).await?;
         self.require_level(Feature::KeyLookup, "key lookups")
             .await?;
-        self.admit_read(cx, std::slice::from_ref(&topic), Instant::now())
+        self.quotas
+            .admit_read(cx, std::slice::from_ref(&topic), Instant::now())
             .await?;
 
         let until = Instant::now() + RETRY_FOR;
@@ -84,7 +85,7 @@ impl Service {
         let bytes = found.as_ref().map_or(FRAME_BYTES + key.len(), |found| {
             found.batch.bytes().len() - HEADER_BYTES
         });
-        self.charge(cx, name, Rate::Read, bytes);
+        self.quotas.charge(cx, name, Rate::Read, bytes);
         found.ok_or_else(|| {
             let detail =
                 format!("topic {name} has no record with this key, or the key was deleted");

@@ -135,6 +135,7 @@ impl Reading<'_> {
             step.scanned_bytes += bytes.max(1);
             if let Some(topic) = self.topics.iter().find(|topic| topic.id == cursor.at.topic) {
                 self.service
+                    .quotas
                     .charge(self.cx, topic.name.as_str(), Rate::Read, bytes);
             }
 

@@ -179,7 +179,9 @@ impl Follower {
     /// Counts the bytes of a lane's delivered or scanned records against the reader's quota.
     pub(crate) fn charge(&self, lane: usize, bytes: usize) {
         let topic = self.lanes[lane].topic.name.as_str();
-        self.service.charge(&self.cx, topic, Rate::Read, bytes);
+        self.service
+            .quotas
+            .charge(&self.cx, topic, Rate::Read, bytes);
     }
 
     /// Returns the next event, or `None` when the broker stops. Call [`Self::idle`] before each call.

@@ -158,8 +158,10 @@ impl Service {
         let starts = joining.starts.as_ref()?;
         let key = (joining.topic.id, joining.only);
 
-        let tenant = self.charged_tenant(joining.cx, joining.topic.name.as_str());
-        let percent = tenant.as_deref().map(|name| self.pool_percent(name));
+        let tenant = self
+            .quotas
+            .charged_tenant(joining.cx, joining.topic.name.as_str());
+        let percent = tenant.as_deref().map(|name| self.quotas.pool_percent(name));
         let percent = percent.map(|percent| percent.unwrap_or(STREAMS_PERCENT_DEFAULT));
 
         let mut running = self.tails.running();
@@ -217,7 +219,8 @@ impl Service {
 
         let mut backlog = 0;
         subscription.progress(|_, left| backlog += left.count());
-        self.charge_scan(joining.cx, backlog * SCANNED_BYTES_PER_OFFSET);
+        self.quotas
+            .charge_scan(joining.cx, backlog * SCANNED_BYTES_PER_OFFSET);
         Some(subscription)
     }
 

@@ -211,7 +211,9 @@ impl Writer {
         let parts = letters.by_partition(&topic.entry, destination.partitions());
         for (partition, letters) in parts.map_err(malformed)? {
             let (jobs, batch) = letters.into_batch().map_err(malformed)?;
-            service.charge_dead_letters(&destination, group, batch.bytes().len());
+            service
+                .quotas
+                .charge_dead_letters(&destination, group, batch.bytes().len());
             service
                 .append_internal(&destination, partition, batch, TIMEOUT)
                 .await?;

@@ -1,7 +1,7 @@
 //! Tenant usage: measuring it locally, exchanging it with other brokers, and exporting it as
 //! metrics.
 
-use super::holders;
+use super::{Quotas, holders};
 use crate::cluster::delayed::delay_topic_name;
 use crate::metrics::QuotaLabel;
 use crate::service::Service;
@@ -21,7 +21,7 @@ use std::time::Duration;
 /// The timeout for asking the schedulers of delayed records how many bytes are pending.
 const DELAYED_WAIT: Duration = Duration::from_millis(EXCHANGE_MS / 2);
 
-impl Service {
+impl Quotas {
     /// Returns a tenant's cluster-wide usage as of about a second ago, or zero usage for an unknown
     /// name. Does not check grants.
     pub(crate) fn tenant_usage(&self, name: &str) -> Usage {
@@ -29,13 +29,54 @@ impl Service {
             .with_accounts(|accounts| accounts.ledger.usage(name))
             .unwrap_or_default();
         let partitions = self
-            .broker
             .image()
             .and_then(|image| Some(image.tenant_partitions(image.tenants.get(name)?)));
         usage.partitions = partitions.unwrap_or(0);
         usage
     }
 
+    /// Sets the metrics of tenants.
+    pub(in crate::service) fn show_tenants(&self) {
+        let metrics = &self.metrics;
+        metrics.tenant_usage.clear();
+        metrics.tenant_quota.clear();
+        metrics.tenant_throttled.clear();
+        let Some(image) = self.image() else {
+            return;
+        };
+        let gauge = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
+        for (name, tenant) in image.tenants.iter() {
+            let usage = self.tenant_usage(name);
+            for quota in Quota::ALL {
+                let label = QuotaLabel {
+                    tenant: name.clone(),
+                    quota: quota.name(),
+                };
+                metrics
+                    .tenant_usage
+                    .get_or_create(&label)
+                    .set(gauge(quota.used(&usage)));
+                let Some(limit) = quota.limit(&tenant.quotas) else {
+                    continue;
+                };
+                metrics.tenant_quota.get_or_create(&label).set(gauge(limit));
+                // These quotas have no throttle counter, because the controller and the
+                // coordinators enforce them, and log their rejections.
+                if !matches!(quota, Quota::Partitions | Quota::Groups) {
+                    let count =
+                        self.with_accounts(|accounts| accounts.ledger.throttled(name, quota));
+                    metrics
+                        .tenant_throttled
+                        .get_or_create(&label)
+                        .inner()
+                        .store(count.unwrap_or(0), Ordering::Relaxed);
+                }
+            }
+        }
+    }
+}
+
+impl Service {
     /// Measures the tenants' usage on this broker, and fetches the usage reports of the other
     /// brokers.
     ///
@@ -45,12 +86,13 @@ impl Service {
         let Some(image) = self.broker.image() else {
             return;
         };
+        let quotas = &self.quotas;
         let stored = self.stored_by_tenant(&image).await;
-        let elsewhere = self
+        let elsewhere = quotas
             .with_accounts(|accounts| accounts.ledger.groups_elsewhere())
             .unwrap_or_default();
         let groups = self.broker.inner.groups.census(elsewhere).await;
-        self.with_accounts(|accounts| {
+        quotas.with_accounts(|accounts| {
             accounts.end_users.retain(|_, token| holders(token) > 0);
             let open = &mut *accounts.connections;
             open.retain(|_, token| holders(token) > 0);
@@ -69,7 +111,7 @@ impl Service {
             .keys()
             .filter(|id| !image.tenants.is_empty() && **id != self.id && image.is_alive(**id));
         let merge = async |id: &BrokerId| match self.ask(*id, TenantUsage).await {
-            Ok(report) => _ = self.with_accounts(|it| it.ledger.merge(it.now, *id, report)),
+            Ok(report) => _ = quotas.with_accounts(|it| it.ledger.merge(it.now, *id, report)),
             Err(error) => {
                 tracing::debug!(broker = %id, %error, "a broker did not report its tenants' usage")
             }
@@ -78,7 +120,7 @@ impl Service {
 
         let registered = image.brokers.keys().filter(|id| **id != self.id).count();
         let alive = responses.len();
-        self.with_accounts(|accounts| {
+        quotas.with_accounts(|accounts| {
             let now = accounts.now;
             accounts.ledger.finish_exchange(now, registered, alive);
         });
@@ -124,46 +166,6 @@ impl Service {
         }
         tenants
     }
-
-    /// Sets the metrics of tenants.
-    pub(in crate::service) fn show_tenants(&self) {
-        let metrics = &self.broker.inner.metrics;
-        metrics.tenant_usage.clear();
-        metrics.tenant_quota.clear();
-        metrics.tenant_throttled.clear();
-        let Some(image) = self.broker.image() else {
-            return;
-        };
-        let gauge = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
-        for (name, tenant) in image.tenants.iter() {
-            let usage = self.tenant_usage(name);
-            for quota in Quota::ALL {
-                let label = QuotaLabel {
-                    tenant: name.clone(),
-                    quota: quota.name(),
-                };
-                metrics
-                    .tenant_usage
-                    .get_or_create(&label)
-                    .set(gauge(quota.used(&usage)));
-                let Some(limit) = quota.limit(&tenant.quotas) else {
-                    continue;
-                };
-                metrics.tenant_quota.get_or_create(&label).set(gauge(limit));
-                // These quotas have no throttle counter, because the controller and the
-                // coordinators enforce them, and log their rejections.
-                if !matches!(quota, Quota::Partitions | Quota::Groups) {
-                    let count =
-                        self.with_accounts(|accounts| accounts.ledger.throttled(name, quota));
-                    metrics
-                        .tenant_throttled
-                        .get_or_create(&label)
-                        .inner()
-                        .store(count.unwrap_or(0), Ordering::Relaxed);
-                }
-            }
-        }
-    }
 }
 
 impl Operation for TenantUsage {
@@ -171,7 +173,9 @@ impl Operation for TenantUsage {
     const TIMEOUT: Duration = Duration::from_millis(EXCHANGE_MS);
 
     async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
-        let report = service.with_accounts(|accounts| accounts.ledger.report(accounts.now));
+        let report = service
+            .quotas
+            .with_accounts(|accounts| accounts.ledger.report(accounts.now));
         Ok(report.unwrap_or_default())
     }
 }

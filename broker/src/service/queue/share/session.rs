@@ -333,7 +333,12 @@ impl ShareConsumer {
             return Ok(false);
         }
         // A tenant over its quota gets no records, and the response has a throttle time.
-        let Ok(quota_bytes) = self.service.admit_read(cx, &served.topics, deadline).await else {
+        let Ok(quota_bytes) = self
+            .service
+            .quotas
+            .admit_read(cx, &served.topics, deadline)
+            .await
+        else {
             return Ok(false);
         };
 
@@ -431,7 +436,7 @@ impl ShareConsumer {
             served.of(topic.id, partition).acquired = acquired;
         }
         served.lease = read.lease;
-        self.service.charge(cx, name, Rate::Read, read.bytes);
+        self.service.quotas.charge(cx, name, Rate::Read, read.bytes);
 
         let has_advanced = read.undelivered.back.len() < worked.taken.len();
         report(&self.service, &self.group, topic.id, read.undelivered).await;

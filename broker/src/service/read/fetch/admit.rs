@@ -25,7 +25,7 @@ impl Reading<'_> {
         // Check the quota only for authorized callers. Other callers must get an authorization
         // error, and learn nothing about the topic's tenant.
         let may_read = |topic: &Topic| self.cx.may_consume(topic.name.as_str(), self.group).is_ok();
-        let has_limit = self.service.has_tenants() || self.cx.principal.end_user().is_some();
+        let has_limit = self.service.quotas.has_tenants() || self.cx.principal.end_user().is_some();
         let is_counted = has_limit && self.topics.iter().all(may_read);
         let admitted = if is_counted {
             self.admit(until).await
@@ -58,8 +58,11 @@ impl Reading<'_> {
 
     /// Waits until the caller is within its limits. Returns the size limit of the response.
     pub(in crate::service) async fn admit(&self, until: Instant) -> ServiceResult<usize> {
-        self.service.admit_scan(self.cx, until).await?;
-        self.service.admit_read(self.cx, self.topics, until).await
+        self.service.quotas.admit_scan(self.cx, until).await?;
+        self.service
+            .quotas
+            .admit_read(self.cx, self.topics, until)
+            .await
     }
 
     async fn watermarks(&self, cursors: Vec<Cursor>) -> Filled {
@@ -77,6 +80,7 @@ impl Reading<'_> {
             }
             if let Some(topic) = self.topics.iter().find(|topic| topic.id == cursor.at.topic) {
                 self.service
+                    .quotas
                     .charge(self.cx, topic.name.as_str(), Rate::Read, page.bytes());
             }
         }

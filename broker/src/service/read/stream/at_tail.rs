@@ -88,6 +88,7 @@ impl Follower {
             || !self.lanes.iter().all(is_placed)
             || self
                 .service
+                .quotas
                 .admit_scan(&self.cx, Instant::now())
                 .await
                 .is_err()
@@ -176,10 +177,10 @@ impl Follower {
         }
 
         let topics = self.lanes.iter().map(|lane| lane.topic.name.as_str());
-        if let Some(exceeded) = self.service.throttle(&self.cx, topics, Rate::Read) {
+        if let Some(exceeded) = self.service.quotas.throttle(&self.cx, topics, Rate::Read) {
             let allowed_at = Instant::now() + Duration::from_millis(exceeded.wait_ms);
             let until = allowed_at.min(self.control_at);
-            Box::pin(self.service.wait_out(&exceeded, until)).await;
+            Box::pin(self.service.quotas.wait_out(&exceeded, until)).await;
             if self.service.is_stopping() {
                 self.leave_tails();
             }

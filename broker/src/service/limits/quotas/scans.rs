@@ -1,7 +1,7 @@
 //! Limits the bytes that each end user makes this broker read. A filter can discard nearly all of
 //! them, so the size of the responses is no limit.
 
-use crate::service::Service;
+use super::Quotas;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
 use pubsub_core::wire::error::ProblemCode;
@@ -21,7 +21,7 @@ const END_USERS_MAX: usize = 20_000;
 
 /// For each end user, the time at which its allowance is full again.
 #[derive(Default)]
-pub(in crate::service) struct Scans(Mutex<HashMap<Arc<str>, Instant>>);
+pub(super) struct Scans(Mutex<HashMap<Arc<str>, Instant>>);
 
 impl Scans {
     fn lock(&self) -> MutexGuard<'_, HashMap<Arc<str>, Instant>> {
@@ -51,7 +51,7 @@ impl Scans {
     }
 }
 
-impl Service {
+impl Quotas {
     /// Counts bytes that were read for the caller, if it is an end user.
     pub(in crate::service) fn charge_scan(&self, cx: &Context, bytes: usize) {
         if let Some(user) = cx.principal.end_user() {
@@ -90,7 +90,7 @@ impl Service {
         }
 
         // The timeout is the usual outcome. A broker that stops ends the wait early.
-        let _ = Box::pin(tokio::time::timeout(wait, self.stopping())).await;
+        let _ = Box::pin(tokio::time::timeout(wait, self.stopping.cancelled())).await;
         Ok(())
     }
 }
