@@ -20,11 +20,18 @@ pub(crate) mod transactions;
 
 use crate::auth::Access;
 use crate::cluster::broker::Broker;
+use crate::cluster::control::ControlHandle;
+use crate::cluster::delayed::Delayed;
+use crate::cluster::groups::GroupsHandle;
 use crate::cluster::groups::members::Members;
+use crate::cluster::replicas::ReplicasHandle;
+use crate::metrics::Metrics;
+use crate::store::{EventLog, Store};
 use limits::memory::Memory;
 use pubsub_core::control::image::Image;
 use pubsub_core::feature::Feature;
 use pubsub_core::ids::{BrokerId, ClusterId};
+use pubsub_core::recovery::Process;
 use read::page::Pages;
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -41,6 +48,14 @@ pub(crate) struct Service(Arc<ServiceState>);
 /// The state that all clones of a [`Service`] share.
 pub(crate) struct ServiceState {
     broker: Broker,
+    store: Store,
+    replicas: ReplicasHandle,
+    groups: GroupsHandle,
+    delayed: Delayed,
+    control: ControlHandle,
+    events: EventLog,
+    metrics: Arc<Metrics>,
+    process: Process,
     pub(crate) id: BrokerId,
     access: Access,
     /// The state of Kafka group members.
@@ -81,6 +96,14 @@ impl Service {
             handles.control.images.clone(),
         );
         Self(Arc::new(ServiceState {
+            store: handles.store.clone(),
+            replicas: handles.replicas.clone(),
+            groups: handles.groups.clone(),
+            delayed: handles.delayed.clone(),
+            control: handles.control.clone(),
+            events: handles.events.clone(),
+            metrics: Arc::clone(&handles.metrics),
+            process: handles.found.process,
             id,
             access,
             members,
@@ -110,7 +133,7 @@ impl Service {
     }
 
     pub(crate) fn cluster_id(&self) -> watch::Receiver<Option<ClusterId>> {
-        self.broker.inner.control.cluster.clone()
+        self.control.cluster.clone()
     }
 
     /// Returns the controller, if this broker has heard from it recently.
@@ -146,7 +169,7 @@ impl Service {
 
     /// Waits until this broker has loaded the grants that it needs to check tokens.
     pub(crate) async fn await_grants(&self) {
-        let mut status = self.broker.inner.control.status.clone();
+        let mut status = self.control.status.clone();
         while !self.access.is_ready() && status.changed().await.is_ok() {}
     }
 

@@ -28,7 +28,7 @@ use pubsub_core::recovery::Process;
 use pubsub_core::rules::Rules;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -151,6 +151,14 @@ impl Broker {
     pub(crate) fn last_end(&self, partition: TopicPartition) -> Option<Offset> {
         let held = self.view(partition).map(|view| view.borrow().log_end);
         held.or_else(|| self.inner.found.ends.get(&partition).copied())
+    }
+
+    /// Locks the most recently computed lags.
+    pub(crate) fn lags(&self) -> MutexGuard<'_, Vec<Lag>> {
+        self.inner
+            .lags
+            .lock()
+            .expect("no holder of this lock panics")
     }
 
     /// Returns a watch on [`Broker::image`].

@@ -410,7 +410,7 @@ impl Service {
         let outcomes = if count == 0 {
             Vec::new()
         } else {
-            let control = &self.broker.inner.control;
+            let control = &self.control;
             let decided = tokio::time::timeout_at(deadline, control.propose_all(proposed)).await;
             decided.unwrap_or_else(|_| vec![Err(Refusal::Unknown); count])
         };

@@ -14,7 +14,7 @@ use pubsub_core::access::{Action, What};
 use pubsub_core::backup::{ImportError, split_cursor};
 use pubsub_core::feature::Feature;
 use pubsub_core::ids::{Offset, TopicName, TopicPartition};
-use pubsub_core::partition::{ReplicaView, Role};
+use pubsub_core::partition::ReplicaView;
 use pubsub_core::peer::Change;
 use std::time::Duration;
 

@@ -2,30 +2,27 @@
 
 pub(crate) mod console;
 pub(crate) mod events;
+mod gauges;
 
-use crate::cluster::broker::Broker;
-use crate::metrics::{CauseLabel, GroupLabel, PartitionLabel, StateLabel};
 use crate::net::expiry::Expiry;
+use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::ServiceResult;
 use crate::service::router::Operation;
-use crate::service::{Service, mirror};
+use gauges::{gauge, show_lags, show_state};
 use pubsub_core::access::GRANTS_MAX;
 use pubsub_core::control::Status;
-use pubsub_core::control::image::Image;
-use pubsub_core::control::rebalance::obstacle;
 use pubsub_core::group::{Listed, requests};
 use pubsub_core::health::assessment::Assessment;
-use pubsub_core::ids::{BrokerId, GroupId, TopicName, TopicPartition};
+use pubsub_core::ids::{BrokerId, GroupId, TopicName};
 use pubsub_core::limits::{DELAY_WAITING_MAX, METADATA_BYTES_MAX};
 use pubsub_core::memory::{Priority, Share};
-use pubsub_core::partition::{ReplicaView, Role};
+use pubsub_core::partition::Role;
 use pubsub_core::peer::request;
 use pubsub_core::pool::Pool;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -33,10 +30,6 @@ use utoipa::ToSchema;
 
 /// Maximum number of lagging groups that one broker reports, highest lag first.
 const LAGS_SHOWN_MAX: usize = 50;
-
-/// The maximum number of partitions for which last stable offset metrics are exported. Only
-/// partitions with an open transaction have these metrics.
-const UNSTABLE_SHOWN_MAX: usize = 1_000;
 
 /// The maximum number of groups whose session expiry times `Monitor::leases` reports.
 const GROUPS_SHOWN_MAX: usize = 64;
@@ -96,7 +89,7 @@ impl Service {
         &self,
         cx: &Context,
     ) -> ServiceResult<Vec<(TopicName, u32, u64)>> {
-        let sizes = self.broker.inner.store.sizes();
+        let sizes = self.store.sizes();
         let image = self.image().await?;
         let listed: BTreeMap<_, _> = cx.listed_topics(&image, false).collect();
         let named = sizes.into_iter().filter_map(|(at, bytes)| {
@@ -107,10 +100,7 @@ impl Service {
 
     /// Returns the size of this broker's volume, and its free bytes.
     pub(crate) fn volume_bytes(&self) -> (u64, u64) {
-        (
-            self.broker.inner.store.volume_bytes(),
-            self.broker.inner.store.free_bytes(),
-        )
+        (self.store.volume_bytes(), self.store.free_bytes())
     }
 }
 
@@ -132,7 +122,7 @@ impl Monitor<'_> {
 
     /// Returns the gossip state of each broker as a JSON object. It is informational only.
     pub(crate) fn gossip(&self) -> Vec<Value> {
-        self.0.broker.inner.control.gossip.borrow().clone()
+        self.0.control.gossip.borrow().clone()
     }
 
     /// Returns gossip, replication and storage counters, for diagnostics.
@@ -163,7 +153,7 @@ impl Monitor<'_> {
 
     /// Returns a watch that changes with each new cluster event.
     pub(crate) fn events_kept(&self) -> watch::Receiver<u64> {
-        self.0.broker.inner.control.events.clone()
+        self.0.control.events.clone()
     }
 
     /// Returns a broker's load.
@@ -176,13 +166,12 @@ impl Monitor<'_> {
 
     /// Returns the broker's metrics in the Prometheus text format.
     pub(crate) fn metrics_text(&self) -> String {
-        let broker = &self.0.broker;
         let memory = &self.0.memory;
-        show_lags(broker);
-        show_state(broker);
+        show_lags(self.0);
+        show_state(self.0);
         self.0.quotas.show_tenants();
         self.show_pools();
-        let metrics = &broker.inner.metrics;
+        let metrics = &self.0.metrics;
         let usage = self.0.tail_usage();
         metrics.stream_tails.set(gauge(usage.tails));
         metrics.stream_tail_bytes.set(gauge(usage.bytes));
@@ -198,7 +187,7 @@ impl Monitor<'_> {
 
     /// Sets the metrics of a pool, for the next call of [`Self::metrics_text`].
     pub(crate) fn show_pool(&self, pool: Pool, used: usize, limit: usize) {
-        self.0.broker.inner.metrics.pools.set(pool, used, limit);
+        self.0.metrics.pools.set(pool, used, limit);
     }
 
     /// Sets the metrics of the pools that no task reports itself.
@@ -207,7 +196,7 @@ impl Monitor<'_> {
         self.show_pool(Pool::RequestMemory, requests, Share::Large.bytes());
         let responses = self.0.memory.response_bytes();
         self.show_pool(Pool::ResponseMemory, responses, Priority::Other.ceiling());
-        let delayed = self.0.broker.inner.delayed.fullest();
+        let delayed = self.0.delayed.fullest();
         self.show_pool(Pool::DelayedPublishes, delayed, DELAY_WAITING_MAX);
         self.0.quotas.show_waiting_changes();
         self.0.show_fetch_sessions();
@@ -263,250 +252,6 @@ impl Monitor<'_> {
     }
 }
 
-/// Sets the group metrics from the latest lag measurement. Omits groups that another broker now
-/// coordinates.
-fn show_lags(broker: &Broker) {
-    let metrics = &broker.inner.metrics;
-    let coordinated = broker.inner.groups.coordinated();
-    metrics.group_lag.clear();
-    metrics.group_paused.clear();
-    metrics.group_oldest.clear();
-    metrics.group_open.clear();
-    for family in [
-        &metrics.group_dead_letters,
-        &metrics.group_expired,
-        &metrics.group_filtered,
-        &metrics.group_skipped_dead_letters,
-    ] {
-        family.clear();
-    }
-    metrics.group_redeliveries.clear();
-    let lags = broker
-        .inner
-        .lags
-        .lock()
-        .expect("no holder of this lock panics");
-    for lag in lags
-        .iter()
-        .filter(|lag| coordinated.contains(&lag.coordinated_in))
-    {
-        let group = lag.group.to_string();
-        let topic = lag.topic.to_string();
-        let open = lag.open;
-        let label = GroupLabel {
-            group: group.clone(),
-            topic: topic.clone(),
-        };
-        if lag.complete {
-            metrics
-                .group_lag
-                .get_or_create(&label)
-                .set(gauge(lag.records));
-        }
-        let Some(open) = open else { continue };
-        metrics
-            .group_paused
-            .get_or_create(&label)
-            .set(i64::from(lag.paused));
-        if let Some(seconds) = lag.oldest_seconds {
-            metrics
-                .group_oldest
-                .get_or_create(&label)
-                .set(gauge(seconds));
-        }
-        let with = |state| StateLabel {
-            group: group.clone(),
-            topic: topic.clone(),
-            state,
-        };
-        for (state, count) in [
-            ("out", open.out),
-            ("waiting", open.waiting),
-            ("dying", open.dying),
-        ] {
-            metrics
-                .group_open
-                .get_or_create(&with(state))
-                .set(gauge(count));
-        }
-        for (cause, count) in [("failed", open.failed), ("silent", open.silent)] {
-            let label = CauseLabel {
-                group: group.clone(),
-                topic: topic.clone(),
-                cause,
-            };
-            metrics
-                .group_redeliveries
-                .get_or_create(&label)
-                .inner()
-                .store(count, Ordering::Relaxed);
-        }
-        metrics
-            .group_dead_letters
-            .get_or_create(&label)
-            .inner()
-            .store(open.dead, Ordering::Relaxed);
-        metrics
-            .group_expired
-            .get_or_create(&label)
-            .inner()
-            .store(open.expired, Ordering::Relaxed);
-        metrics
-            .group_filtered
-            .get_or_create(&label)
-            .inner()
-            .store(open.filtered, Ordering::Relaxed);
-        let skipped = metrics.group_skipped_dead_letters.get_or_create(&label);
-        skipped
-            .inner()
-            .store(open.skipped_dead_letters, Ordering::Relaxed);
-    }
-}
-
-/// Sets the gauges that are derived from the broker's current state.
-fn show_state(broker: &Broker) {
-    let metrics = &broker.inner.metrics;
-    let status = broker.status();
-    metrics.controller_epoch.set(gauge(status.epoch.0));
-    metrics
-        .delayed_waiting
-        .set(gauge(broker.inner.delayed.waiting()));
-    metrics.is_controller.set(i64::from(status.leading));
-    metrics.registered.set(i64::from(status.registered));
-    let Some(image) = broker.image() else { return };
-
-    // A replica that has moved to another broker can still be on this broker's disk.
-    let mut views = broker.inner.replicas.views();
-    views.retain(|at, _| {
-        let entry = image.partition(*at);
-        entry.is_some_and(|entry| entry.replicas.contains(&broker.id()))
-    });
-    metrics.partitions_held.set(gauge(views.len()));
-    show_replicas(broker, &image, &views);
-    show_unstable(broker, &image, &views);
-    metrics.mirrors.set(mirror::copies(&image));
-    let partitions = image.topics.values().flat_map(|topic| &topic.partitions);
-    metrics.partitions_without_leader.set(gauge(
-        partitions.filter(|entry| entry.leader.is_none()).count(),
-    ));
-    metrics
-        .last_backup
-        .set(image.last_backup_ms.unwrap_or(0) / 1_000);
-    let running = image.balancing.is_running();
-    let left = image
-        .partitions()
-        .filter(|(_, _, entry)| entry.placement.planned().is_some());
-    let is_unhealthy = || obstacle(&image).is_some() || !status.risks.disk_full.is_empty();
-    metrics.rebalance_running.set(i64::from(running));
-    metrics
-        .rebalance_waiting
-        .set(i64::from(running && is_unhealthy()));
-    metrics.rebalance_moves_left.set(gauge(left.count()));
-    metrics.brokers_down.set(gauge(image.missed().count()));
-    let store = broker.inner.store.stats();
-    metrics.store_free_bytes.set(gauge(store.free_bytes));
-    metrics
-        .store_free_bytes_min
-        .set(gauge(store.free_bytes_min));
-    metrics.store_wal_bytes.set(gauge(store.wal_bytes));
-    metrics.store_commits.set(gauge(store.commits));
-    let read_bytes = broker.inner.store.read_bytes();
-    metrics
-        .store_read_bytes
-        .inner()
-        .store(read_bytes, Ordering::Relaxed);
-}
-
-fn show_replicas(broker: &Broker, image: &Image, views: &BTreeMap<TopicPartition, ReplicaView>) {
-    let metrics = &broker.inner.metrics;
-    let mut below = 0;
-    let mut replicas = Vec::new();
-    for (at, view) in views {
-        let Some(topic) = image.topics.get(&at.topic) else {
-            continue;
-        };
-        let entry = image.partition(*at);
-        // Count only the ISR members that are alive. A broker that is down stays in the ISR if the
-        // ISR is already at its minimum size. Writes then have to wait for that broker.
-        let in_sync = entry.map(|entry| (entry, image.count_alive(&entry.isr)));
-        let is_healthy = in_sync.is_some_and(|(entry, in_sync)| in_sync >= entry.replicas.len());
-        let led = in_sync.filter(|_| view.role == Role::Leader);
-        below += i64::from(
-            led.is_some_and(|(entry, in_sync)| in_sync < entry.floor(&topic.config) as usize),
-        );
-        replicas.push((
-            is_healthy,
-            &topic.name,
-            at.partition,
-            view,
-            led.map(|(_, in_sync)| in_sync),
-        ));
-    }
-    metrics.partitions_below_min_isr.set(below);
-    for family in [&metrics.high_watermark, &metrics.log_end, &metrics.isr_size] {
-        family.clear();
-    }
-    replicas.sort_unstable_by_key(|(is_healthy, topic, partition, ..)| {
-        (*is_healthy, topic.is_internal(), *topic, *partition)
-    });
-    for (_, topic, partition, view, in_sync) in replicas.into_iter().take(metrics.partitions_max) {
-        let label = PartitionLabel {
-            topic: topic.to_string(),
-            partition,
-        };
-        metrics
-            .high_watermark
-            .get_or_create(&label)
-            .set(gauge(view.high_watermark));
-        metrics
-            .log_end
-            .get_or_create(&label)
-            .set(gauge(view.log_end));
-        if let Some(in_sync) = in_sync {
-            metrics.isr_size.get_or_create(&label).set(gauge(in_sync));
-        }
-    }
-}
-
-/// Sets the last stable offset metrics for the partitions that this broker leads. A partition is
-/// included only if an open transaction blocks its readers. If there are too many, those with the
-/// largest gap between last stable offset and high watermark are chosen.
-fn show_unstable(broker: &Broker, image: &Image, views: &BTreeMap<TopicPartition, ReplicaView>) {
-    let metrics = &broker.inner.metrics;
-    let lag = |view: &ReplicaView| view.high_watermark - view.last_stable();
-    let mut unstable: Vec<_> = views
-        .iter()
-        .filter(|(_, view)| view.role == Role::Leader && lag(view) > 0)
-        .collect();
-    unstable.sort_by_key(|(_, view)| std::cmp::Reverse(lag(view)));
-    metrics.last_stable_offset.clear();
-    metrics.last_stable_offset_lag.clear();
-    for (at, view) in unstable
-        .into_iter()
-        .take(metrics.partitions_max.min(UNSTABLE_SHOWN_MAX))
-    {
-        let Some(topic) = image.topics.get(&at.topic) else {
-            continue;
-        };
-        let label = PartitionLabel {
-            topic: topic.name.to_string(),
-            partition: at.partition,
-        };
-        metrics
-            .last_stable_offset
-            .get_or_create(&label)
-            .set(gauge(view.last_stable()));
-        metrics
-            .last_stable_offset_lag
-            .get_or_create(&label)
-            .set(gauge(lag(view)));
-    }
-}
-
-fn gauge(number: impl TryInto<i64>) -> i64 {
-    number.try_into().unwrap_or(i64::MAX)
-}
-
 impl Operation for request::Load {
     type Reply = Load;
     /// Short, because users watch the load interactively.
@@ -516,7 +261,7 @@ impl Operation for request::Load {
         let inner = &service.broker.inner;
         let store = inner.store.stats();
         let coordinated = inner.groups.coordinated();
-        let lags = inner.lags.lock().expect("no holder of this lock panics");
+        let lags = service.broker.lags();
         let shown = lags
             .iter()
             .filter(|lag| lag.records > 0 && coordinated.contains(&lag.coordinated_in));

@@ -60,11 +60,7 @@ pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::
             .unwrap_or_default();
         let pools = &broker.inner.metrics.pools;
         pools.set(Pool::LagSeries, found.len(), SHOWN_MAX);
-        *broker
-            .inner
-            .lags
-            .lock()
-            .expect("no holder of this lock panics") = found;
+        *broker.lags() = found;
     }
     Ok(())
 }

@@ -71,7 +71,7 @@ impl Service {
     }
 
     async fn find_and_discard(&self, discard: Discard) -> ServiceResult<CorruptData> {
-        let store = &self.broker.inner.store;
+        let store = &self.store;
         let image = self.image().await?;
         let mut found = CorruptData::default();
         for (at, topic, entry) in image.partitions() {
@@ -123,7 +123,7 @@ impl Service {
     /// 409 if that is not confirmed; nothing was deleted.
     pub(crate) async fn discard_files(&self) -> ServiceResult<()> {
         self.confirm_copies().await?;
-        let deleted = self.broker.inner.store.delete_quarantine().await;
+        let deleted = self.store.delete_quarantine().await;
         deleted.map_err(|error| internal("delete the files of a corrupt volume", &error))
     }
 
@@ -137,7 +137,7 @@ impl Service {
         }
 
         let image = self.image().await?;
-        let corruption = self.broker.inner.store.corruption();
+        let corruption = self.store.corruption();
         let mut read = Vec::new();
         for (at, topic, entry) in image.partitions() {
             let is_copied = entry.isr.contains(&self.id) && !corruption.affects(at);
@@ -256,7 +256,7 @@ impl Service {
         corrupt: Range<Offset>,
     ) -> ServiceResult<Found> {
         let broker = &self.broker;
-        let epochs = broker.inner.store.epochs(partition).await;
+        let epochs = self.store.epochs(partition).await;
         let epochs = epochs.map_err(|error| unreadable(&error))?;
         let fit = |batch| fitted(batch, corrupt.clone(), &epochs, broker.inner.rules);
 
@@ -284,7 +284,7 @@ impl Service {
         entry: &PartitionEntry,
         offset: Offset,
     ) -> ServiceResult<()> {
-        let store = &self.broker.inner.store;
+        let store = &self.store;
         let epochs = &store
             .epochs(partition)
             .await

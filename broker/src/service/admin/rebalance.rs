@@ -31,7 +31,7 @@ impl Service {
         let risks = self.monitor(cx)?.status().risks;
         let image = self.image().await?;
         let sizes = self.partition_sizes(&image).await;
-        let automatic = self.broker.inner.control.balance.is_automatic(&image);
+        let automatic = self.control.balance.is_automatic(&image);
         let permit = PLANS
             .acquire()
             .await
@@ -85,7 +85,7 @@ impl Operation for ReplicaSizes {
                 .partition(at)
                 .is_some_and(|entry| entry.replicas.contains(&service.id))
         };
-        let sizes = service.broker.inner.store.sizes().into_iter();
+        let sizes = service.store.sizes().into_iter();
         let mut sizes: Vec<_> = sizes
             .filter(|(at, bytes)| *bytes > 0 && is_here(*at))
             .collect();

@@ -54,7 +54,7 @@ impl Service {
     }
 
     fn volume_report(&self, image: &Image) -> VolumeReport {
-        let logs = self.broker.inner.store.ranges().into_iter();
+        let logs = self.store.ranges().into_iter();
         let mut log_ends: Vec<_> = logs.map(|(at, offsets)| (at, offsets.end)).collect();
         log_ends.sort_unstable();
 
@@ -64,7 +64,7 @@ impl Service {
             (*id, Process { storage_id, start })
         });
         VolumeReport {
-            process: self.broker.inner.found.process,
+            process: self.process,
             log_ends,
             registered: registered.collect(),
             assignments: image
@@ -88,8 +88,7 @@ impl Service {
     ) -> ServiceResult<(At, BrokerDescription)> {
         self.authorize_recovery(cx, broker)?;
         tracing::warn!(?lost, "cluster recovery requested");
-        let founded =
-            tokio::time::timeout_at(deadline, self.broker.inner.control.found_anew(lost)).await;
+        let founded = tokio::time::timeout_at(deadline, self.control.found_anew(lost)).await;
         let outcome = founded
             .unwrap_or(Err(Refusal::Unknown))
             .map_err(|refused| refusal(&refused));

@@ -131,11 +131,11 @@ pub(in crate::service) async fn append(
     let Some(end) = batches.last().map(Batch::end_offset) else {
         return Ok(log_end);
     };
-    if service.broker.inner.store.storage_full() {
+    if service.store.storage_full() {
         return Err(refused(AppendError::StorageFull));
     }
 
-    let replicas = &service.broker.inner.replicas;
+    let replicas = &service.replicas;
     let appended = replicas.import(at, batches, generation, timeout).await;
     appended.map(|_| end).map_err(refused)
 }

@@ -144,7 +144,7 @@ async fn ask_task<T>(
     question: impl FnOnce(oneshot::Sender<T>) -> Question,
 ) -> ServiceResult<Option<T>> {
     let (reply, response) = oneshot::channel();
-    let task = service.broker.inner.delayed.task(led);
+    let task = service.delayed.task(led);
     let task = task.ok_or_else(|| service.no_leader(led.0))?;
     let sent = task.send_timeout(question(reply), TASK_WAIT).await;
     sent.map_err(|_| service.no_leader(led.0))?;

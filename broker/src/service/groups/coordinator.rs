@@ -29,7 +29,7 @@ impl Service {
 
             let asked = tokio::select! {
                 biased;
-                asked = self.broker.inner.groups.ask(request.clone(), until) => Some(asked),
+                asked = self.groups.ask(request.clone(), until) => Some(asked),
                 () = tokio::time::sleep_until(until) => None,
                 () = self.await_lost_coordinators(true) => None,
             };

@@ -23,7 +23,7 @@ use pubsub_core::peer::FetchPartition;
 use pubsub_core::peer::request::{ExportMirror, ExportRecords};
 use pubsub_core::quota::Rate;
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
+
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -33,9 +33,6 @@ const WAIT_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// How long a corrupt batch may delay the other partitions of an export.
 const FOLLOWER_WAIT: Duration = Duration::from_secs(2);
-
-/// Random, because a rollback would repeat anything that is stored.
-static PROCESS_ID: LazyLock<u64> = LazyLock::new(|| uuid::Uuid::new_v4().as_u64_pair().0);
 
 /// One partition's offsets and batches.
 type Page = (ItemResult<Exported>, Bytes);
@@ -274,12 +271,14 @@ async fn page(
 
     let topic = image.topics.get(&at.topic);
     let is_frozen = topic.is_some_and(|topic| topic.mirroring.mode == Mode::Frozen);
+    // Random, because a rollback would repeat anything that is stored.
+    let (run, _) = service.process.start.run_id.0.as_u64_pair();
     let head = Exported {
         log_start,
         next: read.next.max(start),
         end: view.acked_end,
         is_final: is_frozen && stable == view.log_end,
-        term: Some(*PROCESS_ID ^ u64::from(view.leader_epoch.0)),
+        term: Some(run ^ u64::from(view.leader_epoch.0)),
         began_ms,
     };
     Ok((head, body))

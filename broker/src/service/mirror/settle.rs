@@ -90,7 +90,7 @@ impl Operation for request::Settle {
 
         // The tasks of the coordinators and of the replicas apply a new image before their next
         // request. Whatever they handle after these requests therefore sees the new modes.
-        let groups = &service.broker.inner.groups;
+        let groups = &service.groups;
         let settled = groups.ask_locally(requests::settle(topics.clone())).await;
         let intents = settled.map_err(|error| match error {
             GroupError::NotEmpty => unavailable("an open transaction has offsets of the topics"),

@@ -19,7 +19,7 @@ pub(crate) enum GoOn {
 impl Service {
     /// Returns the id of one of this broker's events.
     pub(crate) fn event_id(&self, number: u64) -> String {
-        let volume = self.broker.inner.events.volume().0.simple().to_string();
+        let volume = self.events.volume().0.simple().to_string();
         format!("{}-{}-{number}", self.id, &volume[..8])
     }
 
@@ -68,7 +68,7 @@ impl Service {
         limit: u32,
     ) -> ServiceResult<(EventList, GoOn)> {
         cx.may_monitor()?;
-        let log = &self.broker.inner.events;
+        let log = &self.events;
         let page = match from {
             Some(GoOn::Behind(number)) => log.after(number, limit).await,
             Some(GoOn::Unknown) => log.newest(0).await,

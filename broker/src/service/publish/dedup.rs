@@ -206,7 +206,7 @@ impl Operation for FindKey {
             Box::pin(service.image_where(until, |image| image.at >= at)).await;
         }
 
-        let report = service.broker.inner.replicas.find_key(key).await;
+        let report = service.replicas.find_key(key).await;
         report.ok_or_else(|| unavailable(format!("broker {} is starting or stopping", service.id)))
     }
 }

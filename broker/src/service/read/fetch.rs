@@ -239,7 +239,7 @@ impl<'a> Reading<'a> {
     ) -> Vec<BrokerId> {
         let service = self.service;
         let me = service.id;
-        let is_corrupt_here = || service.broker.inner.store.corruption().affects(cursor.at);
+        let is_corrupt_here = || service.store.corruption().affects(cursor.at);
         let is_readable_here = || service.has_readable(cursor.at, cursor.from, self.isolation);
 
         if self.exact && is_corrupt_here() && is_readable_here() {

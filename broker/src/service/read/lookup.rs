@@ -155,7 +155,7 @@ impl Service {
         let views = self.broker.view(at).ok_or_else(|| self.no_leader(at))?;
         self.confirmed_view(at, Offset::MAX, until).await?;
 
-        let store = &self.broker.inner.store;
+        let store = &self.store;
         store
             .find_key(at, &views, key, until)
             .await

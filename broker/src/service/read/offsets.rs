@@ -128,7 +128,7 @@ impl Service {
             Start::Earliest => Ok(log_start),
             Start::Latest => Ok(end),
             Start::Timestamp(ms) => {
-                let found = first_since(&self.broker.inner.store, tp, log_start..end, ms).await;
+                let found = first_since(&self.store, tp, log_start..end, ms).await;
                 found.map_err(|error| unreadable(&error))
             }
         }
@@ -379,7 +379,7 @@ impl Operation for SearchTime {
             return Err(nobody(at.partition));
         }
 
-        let store = &service.broker.inner.store;
+        let store = &service.store;
         let found = store.search_time(at, offsets, query).await;
         found.map_err(|error| unreadable(&error))
     }
@@ -389,7 +389,7 @@ impl Operation for ListEpochs {
     type Reply = Vec<(LeaderEpoch, Offset)>;
 
     async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
-        let epochs = service.broker.inner.store.epochs(self.0).await;
+        let epochs = service.store.epochs(self.0).await;
         epochs.map_err(|error| unreadable(&error))
     }
 }

@@ -25,7 +25,7 @@ impl Service {
         let view = self.led_view(at)?;
         let epoch = view.leader_epoch;
         let timeout = deadline.saturating_duration_since(Instant::now());
-        if !self.broker.inner.replicas.confirm(at, epoch, timeout).await {
+        if !self.replicas.confirm(at, epoch, timeout).await {
             return Err(self.no_leader(at));
         }
 

@@ -7,7 +7,7 @@
 use super::admin::ABORT;
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::error::{ServiceError, ServiceResult, unavailable};
+use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::router::Operation;
 use pubsub_core::describe;
 use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
@@ -170,7 +170,7 @@ impl Operation for ListOpenTransactions {
     type Reply = Vec<Open>;
 
     async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
-        let views = service.broker.inner.replicas.views();
+        let views = service.replicas.views();
         let led = views.iter().filter(|(_, view)| view.role == Role::Leader);
         let oldest = led.filter_map(|(at, view)| {
             let oldest = view

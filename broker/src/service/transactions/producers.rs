@@ -160,7 +160,7 @@ impl Operation for ListProducers {
 
     async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
         let Self(at) = self;
-        let last_batches = service.broker.inner.replicas.producers(at).await;
+        let last_batches = service.replicas.producers(at).await;
         let found = last_batches.zip(service.broker.online_view(at));
         let (last_batches, view) = found.ok_or_else(|| not_leader(at))?;
 

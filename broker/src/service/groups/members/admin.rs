@@ -35,13 +35,7 @@ impl Service {
         self.require_coordinators()?;
         let Listed { groups, active } = match all {
             true => ask(&self.broker, requests::list()).await?,
-            false => {
-                self.broker
-                    .inner
-                    .groups
-                    .ask_locally(requests::list())
-                    .await?
-            }
+            false => self.groups.ask_locally(requests::list()).await?,
         };
         let mut active: BTreeMap<_, _> = active.into_iter().collect();
         let groups = groups

@@ -91,7 +91,7 @@ impl Service {
         let elsewhere = quotas
             .with_accounts(|accounts| accounts.ledger.groups_elsewhere())
             .unwrap_or_default();
-        let groups = self.broker.inner.groups.census(elsewhere).await;
+        let groups = self.groups.census(elsewhere).await;
         quotas.with_accounts(|accounts| {
             accounts.end_users.retain(|_, token| holders(token) > 0);
             let open = &mut *accounts.connections;
@@ -131,7 +131,7 @@ impl Service {
     /// tenant's delayed records that this broker schedules, multiplied by their number of replicas.
     async fn stored_by_tenant<'a>(&self, image: &'a Image) -> BTreeMap<&'a str, Held> {
         let mut topics = BTreeMap::<TopicId, u64>::new();
-        for (at, bytes) in self.broker.inner.store.sizes() {
+        for (at, bytes) in self.store.sizes() {
             // Skip a replica that is still being added, so that moving a replica does not push its
             // tenant over the quota.
             let entry = image.partition(at);
@@ -142,7 +142,7 @@ impl Service {
             }
         }
         if image.topic_by_name(delay_topic_name()).is_some() {
-            for (at, waiting) in self.broker.inner.delayed.bytes_by_topic(DELAYED_WAIT).await {
+            for (at, waiting) in self.delayed.bytes_by_topic(DELAYED_WAIT).await {
                 let replicas = image.partition(at).map_or(1, |entry| {
                     entry.replicas.len().saturating_sub(entry.adding.len())
                 });

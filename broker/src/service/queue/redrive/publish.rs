@@ -83,8 +83,6 @@ impl Source<'_> {
             return Ok(vec![]);
         }
         self.service
-            .broker
-            .inner
             .metrics
             .dead_letters_redriven
             .inc_by(offsets.len() as u64);

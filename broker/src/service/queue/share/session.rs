@@ -427,7 +427,7 @@ impl ShareConsumer {
         }
 
         let now = self.now();
-        let metrics = &self.service.broker.inner.metrics;
+        let metrics = &self.service.metrics;
         for (partition, acquired) in read.partitions {
             for (receipt, _) in &acquired.jobs {
                 self.state.hold(now, topic.id, *receipt, worked.ack_wait_ms);

@@ -31,7 +31,7 @@ pub(in crate::service) async fn read_here(
     offsets: Range<Offset>,
     bytes_max: usize,
 ) -> ServiceResult<(ExportPage, Option<i64>)> {
-    let store = &service.broker.inner.store;
+    let store = &service.store;
     let from = offsets.start.max(view.log_start);
 
     let mut read = Ok(Vec::new());

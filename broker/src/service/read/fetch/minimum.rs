@@ -75,7 +75,7 @@ impl Operation for CountBytes {
 
     async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
         let Self(ranges, enough) = self;
-        let store = &service.broker.inner.store;
+        let store = &service.store;
 
         let mut bytes = 0;
         for (at, offsets) in ranges {

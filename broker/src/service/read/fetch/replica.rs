@@ -221,7 +221,7 @@ impl Service {
         page: &mut Page,
         limit: Limit,
     ) -> Result<(), StoreError> {
-        let store = &self.broker.inner.store;
+        let store = &self.store;
 
         // The response holds at most `limit.records` records, and each record has its own offset.
         // Read only that many offsets, to avoid reading batches that cannot be returned.
@@ -256,7 +256,7 @@ impl Service {
         page: &mut Page,
         bytes: usize,
     ) -> Result<(), StoreError> {
-        let store = &self.broker.inner.store;
+        let store = &self.store;
 
         let mut from = page.from;
         while page.batches.is_empty() && from < page.readable_end {

@@ -75,7 +75,7 @@ impl Service {
     /// Sets the metrics of the pool.
     pub(in crate::service) fn show_fetch_sessions(&self) {
         let used = self.fetch_sessions.holdings().total();
-        let pools = &self.broker.inner.metrics.pools;
+        let pools = &self.metrics.pools;
         pools.set(Pool::FetchSessions, used, POOL_BYTES);
     }
 }
