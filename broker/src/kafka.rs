@@ -27,6 +27,7 @@ use crate::service::context::Context;
 use crate::service::error::ServiceError;
 use crate::service::limits::memory::{Pieces, RequestLease};
 use crate::service::queue::share::session::SessionSlot;
+use crate::service::transactions::has_transactions;
 use bytes::BytesMut;
 use frames::{FrameError, Frames};
 use futures::future::{BoxFuture, Either};
@@ -365,7 +366,7 @@ impl Conversation {
         let request = &mut request;
         let answer = match head.api {
             Api::ApiVersions => now(to, |to| {
-                answers::api_versions(to, v, Code::None, self.kafka.service.has_transactions())
+                answers::api_versions(to, v, Code::None, has_transactions(&self.kafka.service))
             }),
             Api::SaslHandshake => self.handshake(requests::sasl_handshake(request)?, to, v),
             Api::SaslAuthenticate => self.authenticate(requests::sasl_message(request)?, to, v)?,

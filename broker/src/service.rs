@@ -40,8 +40,8 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The handle through which all broker operations are called. A process has exactly one service,
-/// and cloning the handle is cheap.
+/// What the operations of all subjects share. A process has exactly one service, and cloning the
+/// handle is cheap.
 #[derive(Clone)]
 pub(crate) struct Service(Arc<ServiceState>);
 

@@ -20,8 +20,10 @@ pub(crate) mod transactions;
 
 use crate::http::serve::query::Query;
 use crate::http::serve::{App, Segments, Whole};
+use crate::service::admin;
 use crate::service::admin::changeable;
 use crate::service::error::{ServiceError, ServiceResult, topic_not_found};
+use crate::service::groups::retention::retention_warnings;
 use axum::Json;
 use axum::extract::{FromRequest, Request, State};
 use axum::response::{IntoResponse, Response};
@@ -100,7 +102,7 @@ impl Admin {
     }
 
     async fn change(&self, change: Change) -> ServiceResult<(Applied, Arc<Image>)> {
-        self.app.change(&self.whole.cx, change, self.deadline).await
+        admin::change(&self.app, &self.whole.cx, change, self.deadline).await
     }
 
     async fn change_topic(
@@ -182,7 +184,7 @@ pub(crate) async fn alter(
 
     let mut altered = TopicAltered::of(topic);
     if changes_retention {
-        altered.warnings = app.retention_warnings(&cx, &altered.topic).await;
+        altered.warnings = retention_warnings(&app, &cx, &altered.topic).await;
     }
     if let Some(before) = before {
         altered = altered.compared_with(

@@ -3,6 +3,7 @@
 use crate::http::read::json::{Layout, write_content, write_value};
 use crate::http::serve::leased::leased;
 use crate::http::serve::{App, Call, Segments};
+use crate::service::delayed;
 use crate::service::delayed::PendingPage;
 use crate::service::error::ServiceResult;
 use axum::Json;
@@ -45,9 +46,8 @@ pub(crate) async fn list_delayed(
         query.fault("value_error", "after", error.to_string());
     }
     query.finish()?;
-    let page = app
-        .list_delayed(&call.cx, &name, from.unwrap_or(Cursor::START), limit)
-        .await?;
+    let page =
+        delayed::list_delayed(&app, &call.cx, &name, from.unwrap_or(Cursor::START), limit).await?;
     let body = write_page(&name, &page);
     Ok(leased(page.lease, "application/json", body))
 }
@@ -102,7 +102,7 @@ pub(crate) async fn cancel_delayed(
     Segments((name, id)): Segments<(String, String)>,
     call: Call,
 ) -> ServiceResult<Json<DelayedCancelled>> {
-    let cancelled = app.cancel_delayed(&call.cx, &name, &id).await?;
+    let cancelled = delayed::cancel_delayed(&app, &call.cx, &name, &id).await?;
     Ok(Json(DelayedCancelled::new(name, cancelled)))
 }
 
@@ -122,6 +122,6 @@ pub(crate) async fn cancel_all_delayed(
     Segments(name): Segments<String>,
     call: Call,
 ) -> ServiceResult<Json<DelayedCancelled>> {
-    let cancelled = app.cancel_all_delayed(&call.cx, &name).await?;
+    let cancelled = delayed::cancel_all_delayed(&app, &call.cx, &name).await?;
     Ok(Json(DelayedCancelled::new(name, cancelled)))
 }

@@ -6,7 +6,7 @@ use crate::http::serve::{App, Call};
 use crate::net::expiry::Expiry;
 use crate::service::admin::describe::followers;
 use crate::service::error::ServiceResult;
-use crate::service::mirror;
+use crate::service::{mirror, monitoring};
 use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -44,7 +44,7 @@ pub(crate) async fn cluster_health(
     State(app): State<App>,
     call: Call,
 ) -> ServiceResult<Json<Value>> {
-    let monitor = app.monitor(&call.cx)?;
+    let monitor = monitoring::monitor(&app, &call.cx)?;
     let image = app.image().await?;
     let status = monitor.status();
     let health = Health::of(&image, &status, &monitor, usize::MAX);
@@ -78,7 +78,7 @@ pub(crate) async fn cluster_health(
 /// Shows counters of election, gossip, replication and storage.
 #[utoipa::path(get, path = "/stats", tag = "operations", responses((status = 200, description = "Counters since the process started")))]
 pub(crate) async fn stats(State(app): State<App>, call: Call) -> ServiceResult<Json<Value>> {
-    let monitor = app.monitor(&call.cx)?;
+    let monitor = monitoring::monitor(&app, &call.cx)?;
     let status = monitor.status();
     let image = app.current_image();
     let ids: Vec<_> = image
@@ -195,7 +195,7 @@ pub(crate) async fn metrics(State(app): State<App>, call: Call) -> ServiceResult
     let formats = [("json", true), ("prometheus", false), ("text", false)];
     let json = query.choice("format", &formats, "use json or prometheus");
     query.finish()?;
-    let monitor = app.monitor(&call.cx)?;
+    let monitor = monitoring::monitor(&app, &call.cx)?;
     let leases = monitor.leases().await;
     let led = led(&app);
     if json.unwrap_or_else(|| accepts(&call.headers, "application/json")) {

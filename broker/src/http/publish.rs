@@ -21,6 +21,7 @@ use crate::http::serve::headers::LEADER_EPOCH;
 use crate::http::serve::{App, Call, Segments};
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, partly, unavailable};
+use crate::service::publish;
 use crate::service::publish::{Append, together};
 use crate::service::topics::Topic;
 use axum::extract::State;
@@ -157,7 +158,12 @@ pub(crate) async fn publish(
         dedup::check_body(&body)?;
         let to = (&topic, wanted.schedule.is_some());
         let describe = |print: &mut _| dedup::describe(print, &wanted, &body);
-        claim = Some(Box::pin(app.claim(&bytes.cx, to, &key, describe, deadline)).await?);
+        claim = Some(
+            Box::pin(publish::dedup::claim(
+                &app, &bytes.cx, to, &key, describe, deadline,
+            ))
+            .await?,
+        );
     }
     let layout = claim.map_or_else(|| topic.layout(), |claim| claim.used.layout);
     wanted.partition = keys::checked_partition(&topic, layout, &wanted, &body)?;

@@ -1,6 +1,7 @@
 //! `POST /topics/{topic}/tokens`: issues tokens for end users.
 
 use crate::http::serve::{App, Segments, Whole};
+use crate::service::access::end_users;
 use crate::service::error::ServiceResult;
 use axum::Json;
 use axum::extract::State;
@@ -27,6 +28,6 @@ pub(crate) async fn issue_token(
     whole: Whole,
 ) -> ServiceResult<Response> {
     let request: TokenRequest = whole.json()?;
-    let issued: EndUserToken = app.issue_token(&whole.cx, &name, request).await?;
+    let issued: EndUserToken = end_users::issue_token(&app, &whole.cx, &name, request).await?;
     Ok(([(header::CACHE_CONTROL, "no-store")], Json(issued)).into_response())
 }

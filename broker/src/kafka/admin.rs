@@ -7,11 +7,12 @@ mod reassignments;
 mod records;
 
 use super::{Begun, Conversation, millis, now};
-use crate::service::Service;
+use crate::service::admin::topic_to_manage;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::router::concurrency::concurrently;
 use crate::service::topics::Topic;
+use crate::service::{Service, admin};
 use futures::future::BoxFuture;
 use pubsub_core::control::image::{Image, PartitionEntry};
 use pubsub_core::ids::BrokerId;
@@ -127,18 +128,18 @@ impl Admin {
     }
 
     async fn topic(&self, name: &str, action: &str) -> Result<Topic, Refused> {
-        let topic = self.service.topic_to_manage(&self.cx, name, action).await;
+        let topic = topic_to_manage(&self.service, &self.cx, name, action).await;
         topic.map_err(|error| refused(&error, Code::InvalidRequest))
     }
 
     /// Changes a topic, and returns a version of the cluster metadata that includes the change.
     async fn change(&self, topic: &Topic, change: TopicChange) -> ServiceResult<Arc<Image>> {
         let change = Change::topic(topic.name.clone(), None, change);
-        Ok(self
-            .service
-            .change(&self.cx, change, self.deadline)
-            .await?
-            .1)
+        Ok(
+            admin::change(&self.service, &self.cx, change, self.deadline)
+                .await?
+                .1,
+        )
     }
 }
 

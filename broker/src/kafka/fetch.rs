@@ -7,7 +7,8 @@ use super::{Conversation, Ended, Reply, millis, now, topic_code};
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::limits::memory::Lease;
-use crate::service::read::fetch::{Cursor, Reading};
+use crate::service::read::fetch::zones::{is_in_zone, kafka_brokers_in};
+use crate::service::read::fetch::{Cursor, Reading, zones};
 use crate::service::read::page::Page;
 use crate::service::topics::Topic;
 use futures::FutureExt;
@@ -115,10 +116,10 @@ impl Conversation {
         // regardless of its own setting, which may differ from the leader's during a rollout.
         let only_here = self.kafka.outside.is_none();
         let zone = fetch.zone.filter(|_| only_here);
-        let waits_at_follower = zone.is_some_and(|zone| service.is_in_zone(zone));
+        let waits_at_follower = zone.is_some_and(|zone| is_in_zone(&service, zone));
         let near = match zone {
             Some(zone) if self.kafka.fetches_from_zone && !waits_at_follower => {
-                service.kafka_brokers_in(zone)
+                kafka_brokers_in(&service, zone)
             }
             Some(_) | None => Vec::new(),
         };
@@ -205,7 +206,7 @@ impl Conversation {
         near: &[BrokerId],
     ) -> Option<Fetched> {
         let offset = Offset::try_from(from.offset).ok()?;
-        let (replica, view) = self.kafka.service.preferred_replica(at, offset, near)?;
+        let (replica, view) = zones::preferred_replica(&self.kafka.service, at, offset, near)?;
 
         Some(Fetched {
             high_watermark: view.high_watermark,

@@ -10,8 +10,9 @@ pub(super) mod share;
 pub(super) use classic::MemberState;
 
 use super::{Begun, Conversation, now, topic_code};
+use crate::service::groups::members;
 use crate::service::groups::members::{Member, Refused};
-use crate::service::transactions::NOT_ENABLED;
+use crate::service::transactions::{NOT_ENABLED, await_transactions};
 use pubsub_core::group::GroupError;
 use pubsub_core::group::classic::MemberError;
 use pubsub_core::group::kafka::{Profile, printable};
@@ -141,11 +142,10 @@ impl Conversation {
         const UNKNOWN: &str = "the address of the coordinator is not known yet; retry";
         let asked = FindCoordinator::read(request, v)?;
         let service = &self.kafka.service;
-        let is_enabled = !asked.transactions || service.await_transactions().await;
+        let is_enabled = !asked.transactions || await_transactions(service).await;
         let nodes = self.nodes();
         let find = |key: &str| {
-            let leader = service
-                .find_coordinator(&self.cx, key, asked.transactions)
+            let leader = members::find_coordinator(service, &self.cx, key, asked.transactions)
                 .map_err(|refused| (member_code(&refused), refused.to_string()))?;
             // Any broker can serve a group's members, but the coordinator is preferred because it
             // need not forward requests.

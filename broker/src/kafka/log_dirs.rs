@@ -2,6 +2,7 @@
 //! this request to check whether the broker is online.
 
 use super::{Begun, Conversation, deferred};
+use crate::service::monitoring::{replica_sizes, volume_bytes};
 use pubsub_core::kafka::Code;
 use pubsub_core::kafka::admin::{self, LogDir};
 use pubsub_core::kafka::codec::{Reader, Writer};
@@ -19,7 +20,7 @@ impl Conversation {
         });
         let (service, cx) = self.caller();
         Ok(deferred(async move {
-            let sizes = service.replica_sizes(&cx).await;
+            let sizes = replica_sizes(&service, &cx).await;
             let code = if sizes.is_ok() {
                 Code::None
             } else {
@@ -37,7 +38,7 @@ impl Conversation {
                 }
             }
             let topics = topics.into_iter().collect();
-            let (total_bytes, free_bytes) = service.volume_bytes();
+            let (total_bytes, free_bytes) = volume_bytes(&service);
             admin::log_dirs(
                 &mut to,
                 v,

@@ -3,6 +3,7 @@
 use super::{Begun, Conversation, Ended, Kafka, deferred, now, outside, topic_code};
 use crate::service::Service;
 use crate::service::context::Context;
+use crate::service::topics::auto_create::auto_create_topics;
 use pubsub_core::control::image::{Image, PartitionEntry, TopicEntry};
 use pubsub_core::ids::{BrokerId, TopicId, TopicName, TopicPartition};
 use pubsub_core::kafka::Code;
@@ -66,7 +67,7 @@ impl Conversation {
         let cx = self.cx.clone();
         Ok(deferred(async move {
             let count = kafka.default_partitions;
-            kafka.service.auto_create_topics(&cx, missing, count).await;
+            auto_create_topics(&kafka.service, &cx, missing, count).await;
             let image = kafka.service.current_image().unwrap_or(image);
             kafka
                 .describe(&cx, &image, &wanted, options)

@@ -5,7 +5,8 @@ use super::fetch::{ResolvedPartition, check_epoch, epoch_number, place_in};
 use super::{Begun, Conversation, deferred, each, topic_code};
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::read::offsets::LeaderView;
+use crate::service::read::offsets;
+use crate::service::read::offsets::{LeaderView, epoch_end, first_epoch, search_time};
 use futures::future::join_all;
 use pubsub_core::ids::{LeaderEpoch, Offset};
 use pubsub_core::isolation::Isolation;
@@ -41,7 +42,7 @@ impl Conversation {
                 } else {
                     epoch.min(view.ends().leader_epoch)
                 };
-                let found = service.epoch_end(&view, epoch).await;
+                let found = epoch_end(&service, &view, epoch).await;
                 Ok(found
                     .map_err(|error| topic_code(&error))?
                     .map(|(epoch, end)| (epoch_number(epoch), end)))
@@ -138,8 +139,7 @@ async fn look_up(
     let knows_end = ends.high_watermark >= ends.acked_end;
     match spec {
         OffsetSpec::Earliest if only_here => {
-            let epoch = service
-                .first_epoch(view)
+            let epoch = first_epoch(service, view)
                 .await
                 .map_err(|error| topic_code(&error))?;
             Ok(Some((ends.log_start, None, epoch)))
@@ -150,7 +150,7 @@ async fn look_up(
             Err(Code::OffsetNotAvailable)
         }
         OffsetSpec::Latest => Ok(Some((view.end(isolation), None, ends.leader_epoch))),
-        OffsetSpec::Time(query) => match service.search_time(view, query, isolation).await {
+        OffsetSpec::Time(query) => match search_time(service, view, query, isolation).await {
             Ok(None) if !knows_end => Err(Code::OffsetNotAvailable),
             Ok(found) => {
                 Ok(found.map(|found| (found.offset, Some(found.timestamp_ms), found.leader_epoch)))
@@ -169,8 +169,7 @@ async fn leader_view(
     only_here: bool,
 ) -> Result<LeaderView, Code> {
     let (topic, at) = place?;
-    let view = service
-        .leader_view(cx, &topic, at, only_here)
+    let view = offsets::leader_view(service, cx, &topic, at, only_here)
         .await
         .map_err(|error| topic_code(&error))?;
     let expected = u32::try_from(expected_epoch).ok().filter(|_| only_here);

@@ -10,6 +10,7 @@ use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::ServiceError;
 use crate::service::publish::{AppendOptions, Appending};
+use crate::service::read::offsets::log_start_here;
 use crate::service::topics::Topic;
 use crate::service::transactions::Confirmed;
 use futures::FutureExt;
@@ -229,7 +230,7 @@ impl Conversation {
             topic: topic.name.clone(),
             append,
             uses_append_time: topic.entry.config.uses_append_time(),
-            log_start: service.log_start_here(at),
+            log_start: log_start_here(&service, at),
         })
     }
 

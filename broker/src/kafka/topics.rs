@@ -2,8 +2,10 @@
 
 use super::groups::share::admin::{alter_group_configs, group_configs};
 use super::{Begun, Conversation, deferred};
+use crate::service;
 use crate::service::Service;
-use crate::service::admin::creation;
+use crate::service::admin::commands::default_replication_factor;
+use crate::service::admin::{check_change, creation};
 use crate::service::context::Context;
 use crate::service::error::ServiceError;
 use pubsub_core::control::Extras;
@@ -131,7 +133,7 @@ impl Conversation {
             }
             OF_BROKER if name == own_id.to_string() => Ok(Config::of_broker(
                 own_id,
-                service.default_replication_factor(),
+                default_replication_factor(service),
                 self.kafka.default_partitions,
                 self.kafka.auto_creates_topics,
             )),
@@ -181,13 +183,11 @@ async fn create(
     let change = change.with(extras);
     let exists = || service.topic_to_describe(cx, &name).is_ok();
     let created = if validate_only {
-        service
-            .check_change(cx, &change)
+        check_change(service, cx, &change)
             .await
             .map(|topic| topic.filter(|_| !exists()).map(|topic| (None, topic)))
     } else {
-        service
-            .change(cx, change, deadline())
+        service::admin::change(service, cx, change, deadline())
             .await
             .map(|(applied, image)| {
                 let topic = image.topics.get(&applied.topic).filter(|_| applied.created);
@@ -245,8 +245,7 @@ async fn delete(service: &Service, cx: &Context, topic: &mut TopicRef) -> Result
         only_id: topic.id,
         ..Extras::default()
     });
-    service
-        .change(cx, change, deadline())
+    service::admin::change(service, cx, change, deadline())
         .await
         .map(drop)
         .map_err(refused)
@@ -280,9 +279,11 @@ async fn alter(
     };
     let change = Change::topic(changeable(name)?, None, change).with(extras);
     let done = if validate_only {
-        service.check_change(cx, &change).await.map(drop)
+        check_change(service, cx, &change).await.map(drop)
     } else {
-        service.change(cx, change, deadline()).await.map(drop)
+        service::admin::change(service, cx, change, deadline())
+            .await
+            .map(drop)
     };
     done.map_err(|error| refused(&error))
 }

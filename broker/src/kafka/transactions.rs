@@ -6,7 +6,10 @@ use super::groups::offsets::{flat, with_codes};
 use super::groups::{member, member_code};
 use super::{Begun, Conversation, deferred, topic_code};
 use crate::service::groups::members::Refused;
-use crate::service::transactions::{Transactor, random_producer_id};
+use crate::service::transactions::{
+    Transactor, add_group, add_partitions, commit_in_transaction, end_transaction, init_producer,
+    random_producer_id,
+};
 use pubsub_core::group::GroupError;
 use pubsub_core::group::classic::MemberError;
 use pubsub_core::kafka::codec::{Reader, Writer};
@@ -78,11 +81,7 @@ impl Conversation {
 
         Ok(deferred(async move {
             let producer = match id {
-                Some(id) => {
-                    service
-                        .init_producer(&cx, &id, timeout_ms, current, forward)
-                        .await
-                }
+                Some(id) => init_producer(&service, &cx, &id, timeout_ms, current, forward).await,
                 // A producer without a transactional id is only idempotent, so it needs no
                 // transaction coordinator.
                 None => Ok(ProducerEpoch {
@@ -109,10 +108,8 @@ impl Conversation {
                 .map(|(name, partition, ())| (name, partition))
                 .collect();
 
-            let codes = match service
-                .add_partitions(&cx, transactor(&sender, API, v, forward), &all)
-                .await
-            {
+            let by = transactor(&sender, API, v, forward);
+            let codes = match add_partitions(&service, &cx, by, &all).await {
                 Ok(results) if results.iter().all(Result::is_ok) => vec![Code::None; all.len()],
                 // If one partition is rejected, the whole request fails and none of its partitions
                 // is added to the transaction.
@@ -140,9 +137,8 @@ impl Conversation {
         let forward = self.kafka.outside.is_some();
 
         Ok(deferred(async move {
-            let added = service
-                .add_group(&cx, transactor(&sender, API, v, forward), &group)
-                .await;
+            let by = transactor(&sender, API, v, forward);
+            let added = add_group(&service, &cx, by, &group).await;
             transactions::offsets_added(
                 &mut to,
                 added
@@ -170,10 +166,8 @@ impl Conversation {
                     .map_or(Code::None, |refused| code(&refused, API, v))
             };
 
-            let codes = match service
-                .commit_in_transaction(&cx, transactor(&sender, API, v, forward), &member, &all)
-                .await
-            {
+            let by = transactor(&sender, API, v, forward);
+            let codes = match commit_in_transaction(&service, &cx, by, &member, &all).await {
                 Ok(results) => results.into_iter().map(outcome).collect(),
                 Err(refused) => vec![code(&refused, API, v); all.len()],
             };
@@ -188,9 +182,8 @@ impl Conversation {
         let forward = self.kafka.outside.is_some();
 
         Ok(deferred(async move {
-            let next = service
-                .end_transaction(&cx, transactor(&sender, Api::EndTxn, v, forward), commits)
-                .await;
+            let by = transactor(&sender, Api::EndTxn, v, forward);
+            let next = end_transaction(&service, &cx, by, commits).await;
             transactions::ended(
                 &mut to,
                 v,

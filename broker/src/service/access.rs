@@ -2,7 +2,7 @@
 
 pub(crate) mod authorization;
 pub(crate) mod caller;
-pub(super) mod end_users;
-pub(super) mod grants;
+pub(crate) mod end_users;
+pub(crate) mod grants;
 pub(super) mod tenant_ids;
-pub(super) mod tenants;
+pub(crate) mod tenants;

@@ -2,16 +2,17 @@
 //! controller, which decides whether to apply it. The broker responds to the client once the change
 //! is committed and has reached its own copy of the metadata.
 
-mod commands;
+pub(crate) mod commands;
 pub(crate) mod describe;
 pub(crate) mod discard;
 mod empty;
-pub(super) mod purge;
-pub(super) mod rebalance;
-pub(super) mod recovery;
+pub(crate) mod purge;
+pub(crate) mod rebalance;
+pub(crate) mod recovery;
 
 use crate::auth::Principal;
 use crate::service::Service;
+use crate::service::access::tenants::{check_replica_counts, may_place};
 use crate::service::context::Context;
 use crate::service::error::{
     ServiceError, ServiceResult, invalid_name, refusal, topic_not_found, unavailable,
@@ -51,412 +52,411 @@ const COMMITTED_WAIT: Duration = Duration::from_secs(5);
 /// The result of each change, in order.
 type Results = Vec<ServiceResult<Applied>>;
 
-impl Service {
-    /// Creates a topic that has no owner (no Kubernetes `Topic` resource manages it). Succeeds
-    /// without a change if the topic already exists with the same settings.
-    ///
-    /// # Errors
-    /// Fails if the change was rejected or its outcome is unknown, as [`Service::change`] does.
-    pub(crate) async fn create_topic(
-        &self,
-        cx: &Context,
-        request: TopicCreation,
-        deadline: Instant,
-    ) -> ServiceResult<Applied> {
-        let change = creation(request, None, false, "body")?;
-        let (applied, _) = self.change(cx, change, deadline).await?;
-        Ok(applied)
+/// Creates a topic that has no owner (no Kubernetes `Topic` resource manages it). Succeeds
+/// without a change if the topic already exists with the same settings.
+///
+/// # Errors
+/// Fails if the change was rejected or its outcome is unknown, as [`change`] does.
+pub(crate) async fn create_topic(
+    service: &Service,
+    cx: &Context,
+    request: TopicCreation,
+    deadline: Instant,
+) -> ServiceResult<Applied> {
+    let creation = creation(request, None, false, "body")?;
+    let (applied, _) = change(service, cx, creation, deadline).await?;
+    Ok(applied)
+}
+
+/// Applies one change, and returns an image that contains it.
+///
+/// # Errors
+/// Fails if the change was rejected, or if its outcome is unknown.
+///
+/// # Cancel safety
+/// Dropping the future does not undo the change.
+pub(crate) async fn change(
+    service: &Service,
+    cx: &Context,
+    change: Change,
+    deadline: Instant,
+) -> ServiceResult<(Applied, Arc<Image>)> {
+    let result = change_all(service, cx, &[change], deadline).await?.pop();
+    let applied = result.unwrap_or_else(|| Err(refusal(&Refusal::Unknown)))?;
+
+    let image = service.image().await?;
+    Ok((applied, image))
+}
+
+/// Dry-runs a change against this broker's image, and returns the topic as it would be
+/// afterwards. Nothing is changed.
+///
+/// # Errors
+/// Fails if [`change`] would reject the change, judging by this broker's image.
+pub(crate) async fn check_change(
+    service: &Service,
+    cx: &Context,
+    change: &Change,
+) -> ServiceResult<Option<Arc<TopicEntry>>> {
+    permit(service, cx, change)?;
+    if let Some(feature) = required_feature(service, change) {
+        service
+            .await_level(feature, Instant::now() + COMMITTED_WAIT)
+            .await;
     }
 
-    /// Applies one change, and returns an image that contains it.
-    ///
-    /// # Errors
-    /// Fails if the change was rejected, or if its outcome is unknown.
-    ///
-    /// # Cancel safety
-    /// Dropping the future does not undo the change.
-    pub(crate) async fn change(
-        &self,
-        cx: &Context,
-        change: Change,
-        deadline: Instant,
-    ) -> ServiceResult<(Applied, Arc<Image>)> {
-        let result = self.change_all(cx, &[change], deadline).await?.pop();
-        let applied = result.unwrap_or_else(|| Err(refusal(&Refusal::Unknown)))?;
+    let image = service.image().await?;
+    let command = command(service, &image, change).await?;
+    control::check(&image, &command).map_err(|refused| refusal(&refused))
+}
 
-        let image = self.image().await?;
-        Ok((applied, image))
+/// Returns a topic that the caller is about to change. If the caller lacks the required grant,
+/// the denial is written to the audit log under the name `action`.
+///
+/// # Errors
+/// 401 or 403 if the caller is not authorized. 404 if the topic does not exist or is internal.
+/// 503 if this broker cannot serve the request right now.
+pub(crate) async fn topic_to_manage(
+    service: &Service,
+    cx: &Context,
+    name: &str,
+    action: &str,
+) -> ServiceResult<Topic> {
+    cx.audit_if_forbidden(action, name, std::future::ready(cx.may_manage_topic(name)))
+        .await?;
+
+    let topic = service.topic(cx, name).await?;
+    if topic.name.is_internal() {
+        Err(topic_not_found(name))
+    } else {
+        Ok(topic)
+    }
+}
+
+/// Commits the valid, authorized changes together, and rejects the others individually.
+///
+/// # Errors
+/// Fails with an error that applies to all changes: there is no controller, or the outcome is
+/// unknown.
+///
+/// # Cancel safety
+/// Dropping the future does not undo the changes.
+pub(crate) async fn change_all(
+    service: &Service,
+    cx: &Context,
+    changes: &[Change],
+    deadline: Instant,
+) -> ServiceResult<Results> {
+    let checked: Vec<_> = changes
+        .iter()
+        .map(|change| permit(service, cx, change))
+        .collect();
+
+    // If the check of any change failed with a transient error, fail the whole request so that
+    // the client can retry it.
+    let mut rejections = checked.iter().filter_map(|check| check.as_ref().err());
+    if let Some(undecided) = rejections.find(|error| is_transient(error)) {
+        return Err(undecided.clone());
     }
 
-    /// Dry-runs a change against this broker's image, and returns the topic as it would be
-    /// afterwards. Nothing is changed.
-    ///
-    /// # Errors
-    /// Fails if [`Service::change`] would reject the change, judging by this broker's image.
-    pub(crate) async fn check_change(
-        &self,
-        cx: &Context,
-        change: &Change,
-    ) -> ServiceResult<Option<Arc<TopicEntry>>> {
-        self.permit(cx, change)?;
-        if let Some(feature) = self.required_feature(change) {
-            self.await_level(feature, Instant::now() + COMMITTED_WAIT)
-                .await;
-        }
+    let allowed: Vec<_> = changes
+        .iter()
+        .zip(&checked)
+        .filter(|(_, check)| check.is_ok())
+        .map(|(change, _)| change.clone())
+        .collect();
 
-        let image = self.image().await?;
-        let command = command(self, &image, change).await?;
-        control::check(&image, &command).map_err(|refused| refusal(&refused))
-    }
+    // Run the changes in a separate task, so that they are written to the audit log even if the
+    // client disconnects.
+    let service = service.clone();
+    let cx = cx.clone();
+    let audit_entries: Vec<_> = changes.iter().map(audit_entry).collect();
+    let task = tokio::spawn(async move {
+        let outcome = route(&service, &cx, &allowed, deadline).await;
+        let results = merge_results(checked, &outcome);
 
-    /// Returns a topic that the caller is about to change. If the caller lacks the required grant,
-    /// the denial is written to the audit log under the name `action`.
-    ///
-    /// # Errors
-    /// 401 or 403 if the caller is not authorized. 404 if the topic does not exist or is internal.
-    /// 503 if this broker cannot serve the request right now.
-    pub(crate) async fn topic_to_manage(
-        &self,
-        cx: &Context,
-        name: &str,
-        action: &str,
-    ) -> ServiceResult<Topic> {
-        cx.audit_if_forbidden(action, name, std::future::ready(cx.may_manage_topic(name)))
-            .await?;
-
-        let topic = self.topic(cx, name).await?;
-        if topic.name.is_internal() {
-            Err(topic_not_found(name))
-        } else {
-            Ok(topic)
-        }
-    }
-
-    /// Commits the valid, authorized changes together, and rejects the others individually.
-    ///
-    /// # Errors
-    /// Fails with an error that applies to all changes: there is no controller, or the outcome is
-    /// unknown.
-    ///
-    /// # Cancel safety
-    /// Dropping the future does not undo the changes.
-    pub(crate) async fn change_all(
-        &self,
-        cx: &Context,
-        changes: &[Change],
-        deadline: Instant,
-    ) -> ServiceResult<Results> {
-        let checked: Vec<_> = changes
-            .iter()
-            .map(|change| self.permit(cx, change))
-            .collect();
-
-        // If the check of any change failed with a transient error, fail the whole request so that
-        // the client can retry it.
-        let mut rejections = checked.iter().filter_map(|check| check.as_ref().err());
-        if let Some(undecided) = rejections.find(|error| is_transient(error)) {
-            return Err(undecided.clone());
-        }
-
-        let allowed: Vec<_> = changes
-            .iter()
-            .zip(&checked)
-            .filter(|(_, check)| check.is_ok())
-            .map(|(change, _)| change.clone())
-            .collect();
-
-        // Run the changes in a separate task, so that they are written to the audit log even if the
-        // client disconnects.
-        let service = self.clone();
-        let cx = cx.clone();
-        let audit_entries: Vec<_> = changes.iter().map(audit_entry).collect();
-        let task = tokio::spawn(async move {
-            let outcome = service.route(&cx, &allowed, deadline).await;
-            let results = merge_results(checked, &outcome);
-
-            for (entry, result) in audit_entries.iter().zip(&results) {
-                if entry.action != MIRROR_REPORT {
-                    cx.audit(entry.action, &entry.resource, result.as_ref().err());
-                }
+        for (entry, result) in audit_entries.iter().zip(&results) {
+            if entry.action != MIRROR_REPORT {
+                cx.audit(entry.action, &entry.resource, result.as_ref().err());
             }
-            outcome.map(|_| results)
-        });
-
-        task.await
-            .unwrap_or_else(|_| Err(refusal(&Refusal::Unknown)))
-    }
-
-    /// Validates and authorizes a change.
-    fn permit(&self, cx: &Context, change: &Change) -> ServiceResult<()> {
-        validate(change)?;
-        authorize(cx, change)?;
-        self.may_place(cx, change)?;
-        self.check_replica_counts(cx, change)
-    }
-
-    /// Sends changes to the controller. Retries while no controller is available.
-    async fn route(
-        &self,
-        cx: &Context,
-        changes: &[Change],
-        deadline: Instant,
-    ) -> ServiceResult<Results> {
-        if changes.is_empty() {
-            return Ok(Vec::new());
         }
+        outcome.map(|_| results)
+    });
 
-        let _waiting = self.quotas.admit_changes(cx, changes.len())?;
+    task.await
+        .unwrap_or_else(|_| Err(refusal(&Refusal::Unknown)))
+}
 
-        // An older controller could not decode such a change.
-        if changes.iter().any(|it| retention_groups(it).is_some()) {
-            self.require_level(Feature::GroupRetention, "the setting retention_groups")
+/// Validates and authorizes a change.
+fn permit(service: &Service, cx: &Context, change: &Change) -> ServiceResult<()> {
+    validate(change)?;
+    authorize(cx, change)?;
+    may_place(service, cx, change)?;
+    check_replica_counts(service, cx, change)
+}
+
+/// Sends changes to the controller. Retries while no controller is available.
+async fn route(
+    service: &Service,
+    cx: &Context,
+    changes: &[Change],
+    deadline: Instant,
+) -> ServiceResult<Results> {
+    if changes.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let _waiting = service.quotas.admit_changes(cx, changes.len())?;
+
+    // An older controller could not decode such a change.
+    if changes.iter().any(|it| retention_groups(it).is_some()) {
+        service
+            .require_level(Feature::GroupRetention, "the setting retention_groups")
+            .await?;
+    }
+
+    let features = changes
+        .iter()
+        .filter_map(|change| required_feature(service, change));
+    match features.max_by_key(|feature| feature.level()) {
+        // An older controller would store the tenant without the quotas that it does not know.
+        Some(feature @ Feature::ExtendedQuotas) => {
+            service
+                .require_level(feature, "quotas on groups, pools and replication factors")
                 .await?;
         }
-
-        let features = changes
-            .iter()
-            .filter_map(|change| self.required_feature(change));
-        match features.max_by_key(|feature| feature.level()) {
-            // An older controller would store the tenant without the quotas that it does not know.
-            Some(feature @ Feature::ExtendedQuotas) => {
-                self.require_level(feature, "quotas on groups, pools and replication factors")
-                    .await?;
-            }
-            Some(feature) => {
-                self.await_level(feature, deadline).await;
-            }
-            None => {}
+        Some(feature) => {
+            service.await_level(feature, deadline).await;
         }
-
-        let retry_until = if cx.is_forwarded() {
-            deadline.min(Instant::now() + FORWARDED_WAIT)
-        } else {
-            deadline
-        };
-        let mut attempts = Attempts::new(Destination::Controller);
-        loop {
-            attempts.require_contact(self)?;
-
-            // Changes are forwarded one hop at most.
-            let status = self.broker.status();
-            let forward_to = status
-                .controller
-                .filter(|id| *id != self.id && !cx.is_forwarded());
-            let attempt = match forward_to {
-                _ if status.leading => self.propose(changes, deadline, &mut attempts).await,
-                Some(controller) => self.forward(cx, controller, changes, deadline).await,
-                None => Err(unavailable(
-                    "this broker does not know right now which broker is the cluster's controller",
-                )),
-            };
-
-            let error = match attempt {
-                Ok(results) => match &results[..] {
-                    // If the request has only one change, treat that change's error as the error of
-                    // the whole attempt, so that the retry logic below handles it.
-                    [Err(error)] if attempts.may_be_applied || is_transient(error) => error.clone(),
-                    _ => {
-                        // Wait until this broker has the updated metadata, so that the client's
-                        // next request sees the change.
-                        let positions = results.iter().flatten().map(|applied| applied.at);
-                        if let Some(newest) = positions.max() {
-                            self.known_here(newest).await?;
-                        }
-                        let report = |it: ServiceResult<_>| it.map_err(|it| attempts.report(it));
-                        return Ok(results.into_iter().map(report).collect());
-                    }
-                },
-                Err(error) => error,
-            };
-
-            if !is_transient(&error) {
-                return Err(attempts.report(error));
-            }
-            attempts.pause(self, error, retry_until).await?;
-        }
+        None => {}
     }
 
-    /// Returns the feature that the cluster must have enabled before it can store a change, or
-    /// `None` if the change needs no such feature.
-    fn required_feature(&self, change: &Change) -> Option<Feature> {
-        if retention_groups(change).is_some() {
-            return Some(Feature::GroupRetention);
-        }
-        if let Change::Topic { name, change, .. } = change
-            && matches!(**change, TopicChange::Create { .. })
-            && let Some(feature) = Feature::of_topic_name(name.as_str())
-        {
-            return Some(feature);
-        }
+    let retry_until = if cx.is_forwarded() {
+        deadline.min(Instant::now() + FORWARDED_WAIT)
+    } else {
+        deadline
+    };
+    let mut attempts = Attempts::new(Destination::Controller);
+    loop {
+        attempts.require_contact(service)?;
 
-        let (name, change) = match change {
-            Change::Topic { extras, .. } if !extras.is_empty() => {
-                return Some(Feature::TopicExtras);
-            }
-            Change::Topic { name, change, .. } => (name, &**change),
-            Change::SetTenant(_, tenant) => return Some(control::tenant_feature(tenant)),
-            Change::Mirror { .. } => return Some(Feature::Mirroring),
-            Change::RecordBackup(_) => return Some(Feature::Backups),
-            Change::DeleteTenant(_) => return None,
-            Change::SetGrant(_, grant) => return Some(access::required_feature(grant)),
-            Change::SetAccountKeys(_) => return Some(Feature::Grants),
-            Change::StartRebalance => return Some(Feature::Rebalancing),
-            Change::ForgetBroker(id) => {
-                return self
-                    .broker
-                    .image()?
-                    .is_drained(*id)
-                    .then_some(Feature::Rebalancing);
-            }
-            Change::CancelRebalance => return None,
-            Change::Drain(_) | Change::CancelDrain(_) | Change::DeleteGrant(_) => return None,
+        // Changes are forwarded one hop at most.
+        let status = service.broker.status();
+        let forward_to = status
+            .controller
+            .filter(|id| *id != service.id && !cx.is_forwarded());
+        let attempt = match forward_to {
+            _ if status.leading => propose(service, changes, deadline, &mut attempts).await,
+            Some(controller) => forward(service, cx, controller, changes, deadline).await,
+            None => Err(unavailable(
+                "this broker does not know right now which broker is the cluster's controller",
+            )),
         };
 
-        let partitions = || {
-            let image = self.broker.image()?;
-            let (_, topic) = image.topic_by_name(name)?;
-            u32::try_from(topic.partitions.len()).ok()
+        let error = match attempt {
+            Ok(results) => match &results[..] {
+                // If the request has only one change, treat that change's error as the error of
+                // the whole attempt, so that the retry logic below handles it.
+                [Err(error)] if attempts.may_be_applied || is_transient(error) => error.clone(),
+                _ => {
+                    // Wait until this broker has the updated metadata, so that the client's
+                    // next request sees the change.
+                    let positions = results.iter().flatten().map(|applied| applied.at);
+                    if let Some(newest) = positions.max() {
+                        known_here(service, newest).await?;
+                    }
+                    let report = |it: ServiceResult<_>| it.map_err(|it| attempts.report(it));
+                    return Ok(results.into_iter().map(report).collect());
+                }
+            },
+            Err(error) => error,
         };
-        match change {
-            TopicChange::Create { request, .. }
-                if raises_record_limit(request.max_record_bytes) =>
-            {
-                Some(Feature::LargeRecords)
-            }
-            TopicChange::Alter { settings, .. }
-                if raises_record_limit(settings.max_record_bytes.flatten()) =>
-            {
-                Some(Feature::LargeRecords)
-            }
-            // These changes place replicas or leaders manually. They work without
-            // `Feature::Rebalancing`, but only with it can the metadata record the placement as
-            // manual. So require the feature only if the cluster can enable it immediately. That is
-            // the case if all brokers are alive and support it, and no upgrade might still be
-            // rolled back.
-            TopicChange::Reassign(_)
-            | TopicChange::AddReplica(_)
-            | TopicChange::RemoveReplica(_)
-            | TopicChange::Elect {
-                broker: Some(_),
-                unclean: false,
-                ..
-            } => self
+
+        if !is_transient(&error) {
+            return Err(attempts.report(error));
+        }
+        attempts.pause(service, error, retry_until).await?;
+    }
+}
+
+/// Returns the feature that the cluster must have enabled before it can store a change, or
+/// `None` if the change needs no such feature.
+fn required_feature(service: &Service, change: &Change) -> Option<Feature> {
+    if retention_groups(change).is_some() {
+        return Some(Feature::GroupRetention);
+    }
+    if let Change::Topic { name, change, .. } = change
+        && matches!(**change, TopicChange::Create { .. })
+        && let Some(feature) = Feature::of_topic_name(name.as_str())
+    {
+        return Some(feature);
+    }
+
+    let (name, change) = match change {
+        Change::Topic { extras, .. } if !extras.is_empty() => {
+            return Some(Feature::TopicExtras);
+        }
+        Change::Topic { name, change, .. } => (name, &**change),
+        Change::SetTenant(_, tenant) => return Some(control::tenant_feature(tenant)),
+        Change::Mirror { .. } => return Some(Feature::Mirroring),
+        Change::RecordBackup(_) => return Some(Feature::Backups),
+        Change::DeleteTenant(_) => return None,
+        Change::SetGrant(_, grant) => return Some(access::required_feature(grant)),
+        Change::SetAccountKeys(_) => return Some(Feature::Grants),
+        Change::StartRebalance => return Some(Feature::Rebalancing),
+        Change::ForgetBroker(id) => {
+            return service
                 .broker
                 .image()?
-                .can_reach_balance_level()
-                .then_some(Feature::Rebalancing),
-            TopicChange::Create { request, .. } => {
-                request.compression.map(|_| Feature::TopicCompression)
-            }
-            TopicChange::Alter { settings, .. } if settings.partitions > partitions() => {
-                Some(Feature::GrownTopics)
-            }
-            TopicChange::Alter { settings, .. } => settings
-                .compression
-                .flatten()
-                .map(|_| Feature::TopicCompression),
-            _ => None,
+                .is_drained(*id)
+                .then_some(Feature::Rebalancing);
         }
+        Change::CancelRebalance => return None,
+        Change::Drain(_) | Change::CancelDrain(_) | Change::DeleteGrant(_) => return None,
+    };
+
+    let partitions = || {
+        let image = service.broker.image()?;
+        let (_, topic) = image.topic_by_name(name)?;
+        u32::try_from(topic.partitions.len()).ok()
+    };
+    match change {
+        TopicChange::Create { request, .. } if raises_record_limit(request.max_record_bytes) => {
+            Some(Feature::LargeRecords)
+        }
+        TopicChange::Alter { settings, .. }
+            if raises_record_limit(settings.max_record_bytes.flatten()) =>
+        {
+            Some(Feature::LargeRecords)
+        }
+        // These changes place replicas or leaders manually. They work without
+        // `Feature::Rebalancing`, but only with it can the metadata record the placement as
+        // manual. So require the feature only if the cluster can enable it immediately. That is
+        // the case if all brokers are alive and support it, and no upgrade might still be
+        // rolled back.
+        TopicChange::Reassign(_)
+        | TopicChange::AddReplica(_)
+        | TopicChange::RemoveReplica(_)
+        | TopicChange::Elect {
+            broker: Some(_),
+            unclean: false,
+            ..
+        } => service
+            .broker
+            .image()?
+            .can_reach_balance_level()
+            .then_some(Feature::Rebalancing),
+        TopicChange::Create { request, .. } => {
+            request.compression.map(|_| Feature::TopicCompression)
+        }
+        TopicChange::Alter { settings, .. } if settings.partitions > partitions() => {
+            Some(Feature::GrownTopics)
+        }
+        TopicChange::Alter { settings, .. } => settings
+            .compression
+            .flatten()
+            .map(|_| Feature::TopicCompression),
+        _ => None,
+    }
+}
+
+/// Sends changes to the controller. The request includes the caller's principal, so that the
+/// controller can authorize the changes again.
+async fn forward(
+    service: &Service,
+    cx: &Context,
+    controller: BrokerId,
+    changes: &[Change],
+    deadline: Instant,
+) -> ServiceResult<Results> {
+    // Give the controller a slightly shorter timeout than this broker uses. The controller's
+    // error is more precise than a local timeout, and the margin lets that error arrive in
+    // time.
+    let timeout = deadline.saturating_duration_since(Instant::now());
+    let margin = (timeout / 10).min(Duration::from_millis(200));
+    let controller_timeout = timeout.saturating_sub(margin);
+
+    let request = Propose {
+        changes: changes.to_vec(),
+        principal: cx.principal.identity().cloned(),
+        timeout_ms: u64::try_from(controller_timeout.as_millis()).unwrap_or(u64::MAX),
+    };
+    let results = service.ask_other(controller, request, timeout).await?;
+
+    let results = results
+        .into_iter()
+        .map(|result| result.map_err(ServiceError));
+    Ok(results.collect())
+}
+
+/// Proposes changes as the controller. Sets `may_be_applied` if the outcome is unknown and the
+/// changes are safe to propose again.
+async fn propose(
+    service: &Service,
+    changes: &[Change],
+    deadline: Instant,
+    attempts: &mut Attempts,
+) -> ServiceResult<Results> {
+    let image = service.image().await?;
+    let mut commands = Vec::with_capacity(changes.len());
+    for change in changes {
+        commands.push(command(service, &image, change).await);
     }
 
-    /// Sends changes to the controller. The request includes the caller's principal, so that the
-    /// controller can authorize the changes again.
-    async fn forward(
-        &self,
-        cx: &Context,
-        controller: BrokerId,
-        changes: &[Change],
-        deadline: Instant,
-    ) -> ServiceResult<Results> {
-        // Give the controller a slightly shorter timeout than this broker uses. The controller's
-        // error is more precise than a local timeout, and the margin lets that error arrive in
-        // time.
-        let timeout = deadline.saturating_duration_since(Instant::now());
-        let margin = (timeout / 10).min(Duration::from_millis(200));
-        let controller_timeout = timeout.saturating_sub(margin);
+    // Propose only the commands that were built successfully. If building a command failed,
+    // only that change fails.
+    let proposed: Vec<_> = commands.iter().flatten().cloned().collect();
+    let can_repeat = proposed.iter().all(repeatable);
+    let count = proposed.len();
+    let outcomes = if count == 0 {
+        Vec::new()
+    } else {
+        let control = &service.control;
+        let decided = tokio::time::timeout_at(deadline, control.propose_all(proposed)).await;
+        decided.unwrap_or_else(|_| vec![Err(Refusal::Unknown); count])
+    };
 
-        let request = Propose {
-            changes: changes.to_vec(),
-            principal: cx.principal.identity().cloned(),
-            timeout_ms: u64::try_from(controller_timeout.as_millis()).unwrap_or(u64::MAX),
-        };
-        let results = self.ask_other(controller, request, timeout).await?;
-
-        let results = results
-            .into_iter()
-            .map(|result| result.map_err(ServiceError));
-        Ok(results.collect())
+    // An unknown outcome and the loss of the controller role both affect the whole attempt, not
+    // just one change. Return them as errors that make the caller retry.
+    let refusals = || outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
+    if can_repeat && refusals().any(|refused| matches!(refused, Refusal::Unknown)) {
+        attempts.may_be_applied = true;
+        return Err(unavailable("the controller is changing"));
+    }
+    let deposed = refusals().find(|refused| matches!(refused, Refusal::NotController { .. }));
+    if let Some(deposed) = deposed {
+        attempts.may_be_applied |= outcomes.iter().any(Result::is_ok);
+        return Err(refusal(deposed));
     }
 
-    /// Proposes changes as the controller. Sets `may_be_applied` if the outcome is unknown and the
-    /// changes are safe to propose again.
-    async fn propose(
-        &self,
-        changes: &[Change],
-        deadline: Instant,
-        attempts: &mut Attempts,
-    ) -> ServiceResult<Results> {
-        let image = self.image().await?;
-        let mut commands = Vec::with_capacity(changes.len());
-        for change in changes {
-            commands.push(command(self, &image, change).await);
-        }
+    // There is one outcome for each command that was proposed, in the same order.
+    let mut outcomes = outcomes.into_iter();
+    let results = commands.into_iter().zip(changes).map(|(command, change)| {
+        command?;
+        let outcome = outcomes.next().unwrap_or(Err(Refusal::Unknown));
+        let committed = outcome.map_err(|refused| refusal(&refused))?;
 
-        // Propose only the commands that were built successfully. If building a command failed,
-        // only that change fails.
-        let proposed: Vec<_> = commands.iter().flatten().cloned().collect();
-        let can_repeat = proposed.iter().all(repeatable);
-        let count = proposed.len();
-        let outcomes = if count == 0 {
-            Vec::new()
-        } else {
-            let control = &self.control;
-            let decided = tokio::time::timeout_at(deadline, control.propose_all(proposed)).await;
-            decided.unwrap_or_else(|_| vec![Err(Refusal::Unknown); count])
-        };
+        Ok(Applied {
+            at: committed.at,
+            topic: committed.topic,
+            created: creates_topic(change, committed.topic),
+        })
+    });
+    Ok(results.collect())
+}
 
-        // An unknown outcome and the loss of the controller role both affect the whole attempt, not
-        // just one change. Return them as errors that make the caller retry.
-        let refusals = || outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
-        if can_repeat && refusals().any(|refused| matches!(refused, Refusal::Unknown)) {
-            attempts.may_be_applied = true;
-            return Err(unavailable("the controller is changing"));
-        }
-        let deposed = refusals().find(|refused| matches!(refused, Refusal::NotController { .. }));
-        if let Some(deposed) = deposed {
-            attempts.may_be_applied |= outcomes.iter().any(Result::is_ok);
-            return Err(refusal(deposed));
-        }
-
-        // There is one outcome for each command that was proposed, in the same order.
-        let mut outcomes = outcomes.into_iter();
-        let results = commands.into_iter().zip(changes).map(|(command, change)| {
-            command?;
-            let outcome = outcomes.next().unwrap_or(Err(Refusal::Unknown));
-            let committed = outcome.map_err(|refused| refusal(&refused))?;
-
-            Ok(Applied {
-                at: committed.at,
-                topic: committed.topic,
-                created: creates_topic(change, committed.topic),
-            })
-        });
-        Ok(results.collect())
-    }
-
-    /// Waits until this broker's image (its copy of the cluster metadata) has reached version `at`,
-    /// and returns that image.
-    ///
-    /// # Errors
-    /// `OUTCOME_UNKNOWN` if the image does not arrive in time.
-    pub(super) async fn known_here(&self, at: At) -> ServiceResult<Arc<Image>> {
-        let detail = "your change was saved, but this broker has not received the updated cluster metadata \
-            yet";
-        let image = self
-            .image_where(Instant::now() + COMMITTED_WAIT, |image| image.at >= at)
-            .await;
-        image.ok_or_else(|| ServiceError::new(ProblemCode::OutcomeUnknown, detail))
-    }
+/// Waits until this broker's image (its copy of the cluster metadata) has reached version `at`,
+/// and returns that image.
+///
+/// # Errors
+/// `OUTCOME_UNKNOWN` if the image does not arrive in time.
+pub(super) async fn known_here(service: &Service, at: At) -> ServiceResult<Arc<Image>> {
+    let detail = "your change was saved, but this broker has not received the updated cluster metadata \
+        yet";
+    let image = service
+        .image_where(Instant::now() + COMMITTED_WAIT, |image| image.at >= at)
+        .await;
+    image.ok_or_else(|| ServiceError::new(ProblemCode::OutcomeUnknown, detail))
 }
 
 /// Returns one result for each change. `checked` has each change's validation result. `outcome` has
@@ -668,7 +668,7 @@ impl Operation for Propose {
         let cx = Context::of_peer(caller.unwrap_or(Principal::System));
         let deadline = Instant::now() + Duration::from_millis(self.timeout_ms);
 
-        let results = service.change_all(&cx, &self.changes, deadline).await?;
+        let results = change_all(service, &cx, &self.changes, deadline).await?;
         let results = results.into_iter().map(|it| it.map_err(|error| error.0));
         Ok(results.collect())
     }

@@ -11,6 +11,7 @@ use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
 use crate::service::limits::memory::Lease;
+use crate::service::read::fetch::reserve_read;
 use crate::service::router::Operation;
 use crate::service::router::attempts::Destination;
 use crate::service::router::reply::WithBatches;
@@ -69,295 +70,302 @@ impl PendingPublish {
     }
 }
 
-impl Service {
-    /// Counts a topic's pending delayed records, and returns up to `limit` of them, starting at the
-    /// position `from`.
-    ///
-    /// # Errors
-    /// 401, 403, 404, 429 or 503; `UNSUPPORTED` for an internal topic.
-    pub(crate) async fn list_delayed(
-        &self,
-        cx: &Context,
-        name: &str,
-        from: Cursor,
-        limit: u32,
-    ) -> ServiceResult<PendingPage> {
-        cx.may_consume(name, None)?;
-        let topic = self.user_topic(cx, name).await?;
-        let quota_bytes = self
-            .quotas
-            .admit_read(cx, std::slice::from_ref(&topic), Instant::now())
-            .await?;
-        let sources = self.delay_sources().await?;
-        let summaries = self
-            .delay_summaries(&sources, topic.id, from, limit)
-            .await?;
-        let count = summaries.iter().map(|summary| summary.count).sum();
-        if summaries.iter().all(|summary| summary.listed.is_empty()) {
-            return Ok(PendingPage {
-                count,
-                ..PendingPage::default()
-            });
-        }
-        let wanted = POLL_BYTES_MAX.min(quota_bytes);
-        let (lease, bytes_max) = self
-            .reserve_read(cx, &[topic.partition(0)?], wanted)
-            .await?;
-        let plan = plan(&summaries, from, limit, bytes_max);
-        let publishes = self.read_planned(&sources, topic.id, &plan).await?;
-        cx.may_consume(name, None)?;
-        let records = publishes.iter().flat_map(PendingPublish::records);
-        let bytes = records
-            .map(|it| it.key.map_or(0, <[u8]>::len) + it.headers.len() + it.value.len())
-            .sum();
-        self.quotas.charge(cx, name, Rate::Read, bytes);
-        Ok(PendingPage {
-            count,
-            publishes,
-            next: plan.next,
-            lease,
-        })
-    }
-
-    /// Returns a topic's summary, without any publishes, from every partition of the internal delay
-    /// topic.
-    ///
-    /// # Errors
-    /// 503 if one of those partitions has no leader that responds.
-    pub(crate) async fn survey_delayed(&self, topic: TopicId) -> ServiceResult<Vec<Summary>> {
-        let sources = self.delay_sources().await?;
-        self.delay_summaries(&sources, topic, Cursor::START, 0)
-            .await
-    }
-
-    async fn delay_summaries(
-        &self,
-        sources: &[TopicPartition],
-        topic: TopicId,
-        from: Cursor,
-        limit: u32,
-    ) -> ServiceResult<Vec<Summary>> {
-        let queries = sources
-            .iter()
-            .map(|source| self.query_delayed(*source, topic, from.query(source.partition, limit)));
-        try_join_all(queries).await
-    }
-
-    /// Returns whether a publish to `topic` is pending. It is identified by its due time, and by the
-    /// offset at which it was stored in `source`, a partition of the internal delay topic.
-    ///
-    /// # Errors
-    /// 503 if `source` has no leader that responds.
-    pub(crate) async fn is_delayed_pending(
-        &self,
-        source: TopicPartition,
-        topic: TopicId,
-        (due_ms, origin): (i64, Offset),
-    ) -> ServiceResult<bool> {
-        let query = List {
-            from: (due_ms, origin),
-            limit: 1,
-        };
-        let summary = self.query_delayed(source, topic, query).await?;
-        Ok(summary.listed.iter().any(|it| it.origin == origin))
-    }
-
-    /// Reads the delayed publishes that `plan` selected for a page, skipping those that are no
-    /// longer pending.
-    async fn read_planned(
-        &self,
-        sources: &[TopicPartition],
-        topic: TopicId,
-        plan: &Plan,
-    ) -> ServiceResult<Vec<PendingPublish>> {
-        let mut origins = BTreeMap::<_, Vec<_>>::new();
-        for (at, _) in &plan.parts {
-            origins
-                .entry(sources[at.source as usize])
-                .or_default()
-                .push(at.origin);
-        }
-        let asked: Vec<_> = origins.keys().map(|source| source.partition).collect();
-        let reads = origins
-            .into_iter()
-            .map(|(source, origins)| self.query_delayed(source, topic, Read(origins)));
-        let mut read = BTreeMap::new();
-        let replies = try_join_all(reads).await?;
-        for (source, WithBatches(all, batches)) in asked.into_iter().zip(replies) {
-            for (found, batch) in all.into_iter().zip(batches) {
-                read.insert((source, found.origin), (found, batch));
-            }
-        }
-        let publishes = plan.parts.iter().filter_map(|(at, on_page)| {
-            let (Found { id, partition, .. }, batch) = read.remove(&(at.source, at.origin))?;
-            Some(PendingPublish {
-                id,
-                partition,
-                due_ms: at.due_ms,
-                batch,
-                on_page: on_page.clone(),
-            })
-        });
-        Ok(publishes.collect())
-    }
-
-    /// Cancels the pending delayed records of the publish request `id`, and returns their number.
-    ///
-    /// # Errors
-    /// `DELAYED_RECORD_NOT_FOUND` if that request has no pending records. The other errors are the
-    /// same as for [`Service::cancel_all_delayed`].
-    ///
-    /// # Cancel safety
-    /// If the future is dropped, some of the records may be cancelled.
-    pub(crate) async fn cancel_delayed(
-        &self,
-        cx: &Context,
-        name: &str,
-        id: &str,
-    ) -> ServiceResult<u64> {
-        cx.may_publish(name)?;
-        let topic = self.user_topic(cx, name).await?;
-        let cancelled = match Uuid::try_parse(id) {
-            Ok(id) => {
-                cx.may_cancel(name, id)?;
-                self.cancel_matching(topic.id, Some(id)).await?
-            }
-            Err(_) => 0,
-        };
-        if cancelled > 0 {
-            return Ok(cancelled);
-        }
-        let detail = format!(
-            "topic {name} has no pending record with this id: it was delivered or cancelled, its delivery has \
-             begun, or the id is wrong"
-        );
-        Err(ServiceError::new(
-            ProblemCode::DelayedRecordNotFound,
-            detail,
-        ))
-    }
-
-    /// Cancels all pending records of a topic whose delivery has not begun, and returns their
-    /// number.
-    ///
-    /// # Errors
-    /// 401, 403 or 404; `UNSUPPORTED` for an internal topic, and during an upgrade; 503 or 507 if
-    /// nothing was cancelled; 504 if some records may have been.
-    ///
-    /// # Cancel safety
-    /// Dropping the future does not stop the cancellation.
-    pub(crate) async fn cancel_all_delayed(&self, cx: &Context, name: &str) -> ServiceResult<u64> {
-        cx.audit_if_forbidden(
-            CANCEL_ALL,
-            name,
-            std::future::ready(cx.may_manage_topic(name)),
-        )
+/// Counts a topic's pending delayed records, and returns up to `limit` of them, starting at the
+/// position `from`.
+///
+/// # Errors
+/// 401, 403, 404, 429 or 503; `UNSUPPORTED` for an internal topic.
+pub(crate) async fn list_delayed(
+    service: &Service,
+    cx: &Context,
+    name: &str,
+    from: Cursor,
+    limit: u32,
+) -> ServiceResult<PendingPage> {
+    cx.may_consume(name, None)?;
+    let topic = service.user_topic(cx, name).await?;
+    let quota_bytes = service
+        .quotas
+        .admit_read(cx, std::slice::from_ref(&topic), Instant::now())
         .await?;
-        let Topic { name, id, .. } = self.user_topic(cx, name).await?;
-        let service = self.clone();
-        let cx = cx.clone();
-        // Run the cancellation in a separate task, so that it is written to the audit log even if
-        // the client disconnects.
-        let task = tokio::spawn(async move {
-            let result = service.cancel_matching(id, None).await;
-            cx.audit(CANCEL_ALL, name.as_str(), result.as_ref().err());
-            result
+    let sources = delay_sources(service).await?;
+    let summaries = delay_summaries(service, &sources, topic.id, from, limit).await?;
+    let count = summaries.iter().map(|summary| summary.count).sum();
+    if summaries.iter().all(|summary| summary.listed.is_empty()) {
+        return Ok(PendingPage {
+            count,
+            ..PendingPage::default()
         });
-        task.await.map_err(|_| unconfirmed())?
     }
+    let wanted = POLL_BYTES_MAX.min(quota_bytes);
+    let (lease, bytes_max) = reserve_read(service, cx, &[topic.partition(0)?], wanted).await?;
+    let plan = plan(&summaries, from, limit, bytes_max);
+    let publishes = read_planned(service, &sources, topic.id, &plan).await?;
+    cx.may_consume(name, None)?;
+    let records = publishes.iter().flat_map(PendingPublish::records);
+    let bytes = records
+        .map(|it| it.key.map_or(0, <[u8]>::len) + it.headers.len() + it.value.len())
+        .sum();
+    service.quotas.charge(cx, name, Rate::Read, bytes);
+    Ok(PendingPage {
+        count,
+        publishes,
+        next: plan.next,
+        lease,
+    })
+}
 
-    async fn cancel_matching(&self, topic: TopicId, id: Option<Uuid>) -> ServiceResult<u64> {
-        self.require_level(Feature::DelayCancellation, "cancelling delayed records")
-            .await?;
-        let deadline = Instant::now() + CANCEL_WAIT;
-        let sources = self.delay_sources().await?.into_iter();
-        let results =
-            join_all(sources.map(|source| self.cancel_in(source, topic, id, deadline))).await;
-        let cancelled = results.iter().map(|(records, _)| records).sum();
-        let errors = results.into_iter().filter_map(|(_, error)| error);
-        match errors.max_by_key(ServiceError::is_ambiguous) {
-            None => Ok(cancelled),
-            Some(error) if cancelled == 0 => Err(error),
-            Some(error) => Err(ServiceError::new(
-                ProblemCode::OutcomeUnknown,
-                format!(
-                    "{cancelled} record(s) were cancelled, but others may still be pending: {}",
-                    error.0.detail
-                ),
-            )),
+/// Returns a topic's summary, without any publishes, from every partition of the internal delay
+/// topic.
+///
+/// # Errors
+/// 503 if one of those partitions has no leader that responds.
+pub(crate) async fn survey_delayed(
+    service: &Service,
+    topic: TopicId,
+) -> ServiceResult<Vec<Summary>> {
+    let sources = delay_sources(service).await?;
+    delay_summaries(service, &sources, topic, Cursor::START, 0).await
+}
+
+async fn delay_summaries(
+    service: &Service,
+    sources: &[TopicPartition],
+    topic: TopicId,
+    from: Cursor,
+    limit: u32,
+) -> ServiceResult<Vec<Summary>> {
+    let queries = sources
+        .iter()
+        .map(|source| query_delayed(service, *source, topic, from.query(source.partition, limit)));
+    try_join_all(queries).await
+}
+
+/// Returns whether a publish to `topic` is pending. It is identified by its due time, and by the
+/// offset at which it was stored in `source`, a partition of the internal delay topic.
+///
+/// # Errors
+/// 503 if `source` has no leader that responds.
+pub(crate) async fn is_delayed_pending(
+    service: &Service,
+    source: TopicPartition,
+    topic: TopicId,
+    (due_ms, origin): (i64, Offset),
+) -> ServiceResult<bool> {
+    let query = List {
+        from: (due_ms, origin),
+        limit: 1,
+    };
+    let summary = query_delayed(service, source, topic, query).await?;
+    Ok(summary.listed.iter().any(|it| it.origin == origin))
+}
+
+/// Reads the delayed publishes that `plan` selected for a page, skipping those that are no
+/// longer pending.
+async fn read_planned(
+    service: &Service,
+    sources: &[TopicPartition],
+    topic: TopicId,
+    plan: &Plan,
+) -> ServiceResult<Vec<PendingPublish>> {
+    let mut origins = BTreeMap::<_, Vec<_>>::new();
+    for (at, _) in &plan.parts {
+        origins
+            .entry(sources[at.source as usize])
+            .or_default()
+            .push(at.origin);
+    }
+    let asked: Vec<_> = origins.keys().map(|source| source.partition).collect();
+    let reads = origins
+        .into_iter()
+        .map(|(source, origins)| query_delayed(service, source, topic, Read(origins)));
+    let mut read = BTreeMap::new();
+    let replies = try_join_all(reads).await?;
+    for (source, WithBatches(all, batches)) in asked.into_iter().zip(replies) {
+        for (found, batch) in all.into_iter().zip(batches) {
+            read.insert((source, found.origin), (found, batch));
         }
     }
-
-    /// Cancels delayed records in one partition of the internal delay topic. Returns the number of
-    /// cancelled records. Also returns an error if some matching records may still be pending.
-    async fn cancel_in(
-        &self,
-        source: TopicPartition,
-        topic: TopicId,
-        id: Option<Uuid>,
-        deadline: Instant,
-    ) -> (u64, Option<ServiceError>) {
-        let mut cancelled = 0;
-        while Instant::now() < deadline {
-            match self.query_delayed(source, topic, Cancel(id)).await {
-                Ok(step) if step.more => cancelled += step.records,
-                Ok(step) => return (cancelled + step.records, None),
-                Err(error) => return (cancelled, Some(error)),
-            }
-        }
-        (
-            cancelled,
-            Some(unavailable("the request timed out; repeat it")),
-        )
-    }
-
-    /// Removes a mirror's publishes at these offsets of a partition of `__later`, for the worker with
-    /// the given generation.
-    pub(super) async fn discard_delayed(
-        &self,
-        source: TopicPartition,
-        (topic, generation): (TopicId, u64),
-        offsets: Vec<Offset>,
-    ) -> ServiceResult<()> {
-        let query = Discard(generation, offsets);
-        self.query_delayed(source, topic, query).await
-    }
-
-    /// Returns the partitions of the internal delay topic, in order. Returns an empty list if the
-    /// controller confirms that the delay topic does not exist.
-    async fn delay_sources(&self) -> ServiceResult<Vec<TopicPartition>> {
-        match self.topic(&SYSTEM, DELAY_TOPIC).await {
-            Ok(topic) => (0..topic.partitions())
-                .map(|partition| topic.partition(partition))
-                .collect(),
-            Err(error) if error.code() == ProblemCode::TopicNotFound => Ok(Vec::new()),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Sends a query about the delayed records of `topic` to the leader of `source`, which is a
-    /// partition of the internal delay topic. Retries for up to `RETRY_WAIT` after transient errors
-    /// that changed nothing.
-    async fn query_delayed<Q: Clone, R>(
-        &self,
-        source: TopicPartition,
-        topic: TopicId,
-        query: Q,
-    ) -> ServiceResult<R>
-    where
-        Query<Q>: Operation<Reply = R>,
-    {
-        let until = Instant::now() + RETRY_WAIT;
-        let is_transient =
-            |it: &ServiceError| it.is_transient() && it.code() != ProblemCode::Overloaded;
-        let ask = || self.ask_leader(source, Query(source, topic, query.clone()));
-        let result = self.retry(Destination::Any, until, is_transient, ask).await;
-
-        result.map_err(|error| {
-            let mut error = self.without_redirect(source, error);
-            // The client would mistake the internal topic's partition for one of its own topic.
-            error.0.partition = None;
-            error
+    let publishes = plan.parts.iter().filter_map(|(at, on_page)| {
+        let (Found { id, partition, .. }, batch) = read.remove(&(at.source, at.origin))?;
+        Some(PendingPublish {
+            id,
+            partition,
+            due_ms: at.due_ms,
+            batch,
+            on_page: on_page.clone(),
         })
+    });
+    Ok(publishes.collect())
+}
+
+/// Cancels the pending delayed records of the publish request `id`, and returns their number.
+///
+/// # Errors
+/// `DELAYED_RECORD_NOT_FOUND` if that request has no pending records. The other errors are the
+/// same as for [`cancel_all_delayed`].
+///
+/// # Cancel safety
+/// If the future is dropped, some of the records may be cancelled.
+pub(crate) async fn cancel_delayed(
+    service: &Service,
+    cx: &Context,
+    name: &str,
+    id: &str,
+) -> ServiceResult<u64> {
+    cx.may_publish(name)?;
+    let topic = service.user_topic(cx, name).await?;
+    let cancelled = match Uuid::try_parse(id) {
+        Ok(id) => {
+            cx.may_cancel(name, id)?;
+            cancel_matching(service, topic.id, Some(id)).await?
+        }
+        Err(_) => 0,
+    };
+    if cancelled > 0 {
+        return Ok(cancelled);
     }
+    let detail = format!(
+        "topic {name} has no pending record with this id: it was delivered or cancelled, its delivery has \
+         begun, or the id is wrong"
+    );
+    Err(ServiceError::new(
+        ProblemCode::DelayedRecordNotFound,
+        detail,
+    ))
+}
+
+/// Cancels all pending records of a topic whose delivery has not begun, and returns their
+/// number.
+///
+/// # Errors
+/// 401, 403 or 404; `UNSUPPORTED` for an internal topic, and during an upgrade; 503 or 507 if
+/// nothing was cancelled; 504 if some records may have been.
+///
+/// # Cancel safety
+/// Dropping the future does not stop the cancellation.
+pub(crate) async fn cancel_all_delayed(
+    service: &Service,
+    cx: &Context,
+    name: &str,
+) -> ServiceResult<u64> {
+    cx.audit_if_forbidden(
+        CANCEL_ALL,
+        name,
+        std::future::ready(cx.may_manage_topic(name)),
+    )
+    .await?;
+    let Topic { name, id, .. } = service.user_topic(cx, name).await?;
+    let service = service.clone();
+    let cx = cx.clone();
+    // Run the cancellation in a separate task, so that it is written to the audit log even if
+    // the client disconnects.
+    let task = tokio::spawn(async move {
+        let result = cancel_matching(&service, id, None).await;
+        cx.audit(CANCEL_ALL, name.as_str(), result.as_ref().err());
+        result
+    });
+    task.await.map_err(|_| unconfirmed())?
+}
+
+async fn cancel_matching(
+    service: &Service,
+    topic: TopicId,
+    id: Option<Uuid>,
+) -> ServiceResult<u64> {
+    service
+        .require_level(Feature::DelayCancellation, "cancelling delayed records")
+        .await?;
+    let deadline = Instant::now() + CANCEL_WAIT;
+    let sources = delay_sources(service).await?.into_iter();
+    let results =
+        join_all(sources.map(|source| cancel_in(service, source, topic, id, deadline))).await;
+    let cancelled = results.iter().map(|(records, _)| records).sum();
+    let errors = results.into_iter().filter_map(|(_, error)| error);
+    match errors.max_by_key(ServiceError::is_ambiguous) {
+        None => Ok(cancelled),
+        Some(error) if cancelled == 0 => Err(error),
+        Some(error) => Err(ServiceError::new(
+            ProblemCode::OutcomeUnknown,
+            format!(
+                "{cancelled} record(s) were cancelled, but others may still be pending: {}",
+                error.0.detail
+            ),
+        )),
+    }
+}
+
+/// Cancels delayed records in one partition of the internal delay topic. Returns the number of
+/// cancelled records. Also returns an error if some matching records may still be pending.
+async fn cancel_in(
+    service: &Service,
+    source: TopicPartition,
+    topic: TopicId,
+    id: Option<Uuid>,
+    deadline: Instant,
+) -> (u64, Option<ServiceError>) {
+    let mut cancelled = 0;
+    while Instant::now() < deadline {
+        match query_delayed(service, source, topic, Cancel(id)).await {
+            Ok(step) if step.more => cancelled += step.records,
+            Ok(step) => return (cancelled + step.records, None),
+            Err(error) => return (cancelled, Some(error)),
+        }
+    }
+    (
+        cancelled,
+        Some(unavailable("the request timed out; repeat it")),
+    )
+}
+
+/// Removes a mirror's publishes at these offsets of a partition of `__later`, for the worker with
+/// the given generation.
+pub(super) async fn discard_delayed(
+    service: &Service,
+    source: TopicPartition,
+    (topic, generation): (TopicId, u64),
+    offsets: Vec<Offset>,
+) -> ServiceResult<()> {
+    let query = Discard(generation, offsets);
+    query_delayed(service, source, topic, query).await
+}
+
+/// Returns the partitions of the internal delay topic, in order. Returns an empty list if the
+/// controller confirms that the delay topic does not exist.
+async fn delay_sources(service: &Service) -> ServiceResult<Vec<TopicPartition>> {
+    match service.topic(&SYSTEM, DELAY_TOPIC).await {
+        Ok(topic) => (0..topic.partitions())
+            .map(|partition| topic.partition(partition))
+            .collect(),
+        Err(error) if error.code() == ProblemCode::TopicNotFound => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Sends a query about the delayed records of `topic` to the leader of `source`, which is a
+/// partition of the internal delay topic. Retries for up to `RETRY_WAIT` after transient errors
+/// that changed nothing.
+async fn query_delayed<Q: Clone, R>(
+    service: &Service,
+    source: TopicPartition,
+    topic: TopicId,
+    query: Q,
+) -> ServiceResult<R>
+where
+    Query<Q>: Operation<Reply = R>,
+{
+    let until = Instant::now() + RETRY_WAIT;
+    let is_transient =
+        |it: &ServiceError| it.is_transient() && it.code() != ProblemCode::Overloaded;
+    let ask = || service.ask_leader(source, Query(source, topic, query.clone()));
+    let result = service
+        .retry(Destination::Any, until, is_transient, ask)
+        .await;
+
+    result.map_err(|error| {
+        let mut error = service.without_redirect(source, error);
+        // The client would mistake the internal topic's partition for one of its own topic.
+        error.0.partition = None;
+        error
+    })
 }

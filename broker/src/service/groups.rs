@@ -5,13 +5,14 @@ pub(crate) mod lag;
 pub(crate) mod members;
 pub(super) mod patterns;
 pub(crate) mod reset;
-pub(super) mod retention;
+pub(crate) mod retention;
 
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, group as group_error, past_the_end};
 use crate::service::groups::coordinator::coordinator_deadline;
 use crate::service::queue::dead_letters::work_status;
+use crate::service::read::offsets::end_of;
 use crate::service::read::reader::{Identity, Joining, ReaderSession, Rewind, instance, reader};
 use crate::service::topics::Topic;
 use pubsub_core::control::image::Image;
@@ -264,7 +265,7 @@ pub(super) async fn check_end(
             return Ok(());
         }
     }
-    let end = service.end_of(topic, tp, |end| offset < end).await?;
+    let end = end_of(service, topic, tp, |end| offset < end).await?;
     if offset < end {
         return Ok(());
     }

@@ -2,4 +2,4 @@
 
 pub(super) mod holdings;
 pub(crate) mod memory;
-pub(super) mod quotas;
+pub(crate) mod quotas;

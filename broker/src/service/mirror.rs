@@ -8,6 +8,7 @@ pub(crate) mod settle;
 pub(crate) mod state;
 
 use crate::service::Service;
+use crate::service::admin::change_all;
 use crate::service::admin::describe::visible_config;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
@@ -118,7 +119,7 @@ pub(crate) async fn change_modes(
             now_ms,
         })
         .collect();
-    let results = service.change_all(cx, &changes, deadline).await?;
+    let results = change_all(service, cx, &changes, deadline).await?;
 
     Ok(ModesChanged {
         at: service.image().await?.at,

@@ -8,6 +8,8 @@ use crate::net::expiry::Expiry;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::ServiceResult;
+use crate::service::read::fetch::session_pool::show_fetch_sessions;
+use crate::service::read::tails::tail_usage;
 use crate::service::router::Operation;
 use gauges::{gauge, show_lags, show_state};
 use pubsub_core::access::GRANTS_MAX;
@@ -71,37 +73,35 @@ pub(crate) struct GroupLag {
 /// may monitor the cluster.
 pub(crate) struct Monitor<'a>(&'a Service);
 
-impl Service {
-    /// Checks that the caller may monitor the cluster, and returns a handle to the monitoring data.
-    ///
-    /// # Errors
-    /// 401 or 403.
-    pub(crate) fn monitor(&self, cx: &Context) -> ServiceResult<Monitor<'_>> {
-        cx.may_monitor().map(|()| Monitor(self))
-    }
+/// Checks that the caller may monitor the cluster, and returns a handle to the monitoring data.
+///
+/// # Errors
+/// 401 or 403.
+pub(crate) fn monitor<'a>(service: &'a Service, cx: &Context) -> ServiceResult<Monitor<'a>> {
+    cx.may_monitor().map(|()| Monitor(service))
+}
 
-    /// Returns the topic, partition and size in bytes of each local replica that the caller may
-    /// see.
-    ///
-    /// # Errors
-    /// 503 while this broker has no metadata.
-    pub(crate) async fn replica_sizes(
-        &self,
-        cx: &Context,
-    ) -> ServiceResult<Vec<(TopicName, u32, u64)>> {
-        let sizes = self.store.sizes();
-        let image = self.image().await?;
-        let listed: BTreeMap<_, _> = cx.listed_topics(&image, false).collect();
-        let named = sizes.into_iter().filter_map(|(at, bytes)| {
-            Some((listed.get(&at.topic)?.name.clone(), at.partition, bytes))
-        });
-        Ok(named.collect())
-    }
+/// Returns the topic, partition and size in bytes of each local replica that the caller may
+/// see.
+///
+/// # Errors
+/// 503 while this broker has no metadata.
+pub(crate) async fn replica_sizes(
+    service: &Service,
+    cx: &Context,
+) -> ServiceResult<Vec<(TopicName, u32, u64)>> {
+    let sizes = service.store.sizes();
+    let image = service.image().await?;
+    let listed: BTreeMap<_, _> = cx.listed_topics(&image, false).collect();
+    let named = sizes
+        .into_iter()
+        .filter_map(|(at, bytes)| Some((listed.get(&at.topic)?.name.clone(), at.partition, bytes)));
+    Ok(named.collect())
+}
 
-    /// Returns the size of this broker's volume, and its free bytes.
-    pub(crate) fn volume_bytes(&self) -> (u64, u64) {
-        (self.store.volume_bytes(), self.store.free_bytes())
-    }
+/// Returns the size of this broker's volume, and its free bytes.
+pub(crate) fn volume_bytes(service: &Service) -> (u64, u64) {
+    (service.store.volume_bytes(), service.store.free_bytes())
 }
 
 impl Monitor<'_> {
@@ -172,7 +172,7 @@ impl Monitor<'_> {
         self.0.quotas.show_tenants();
         self.show_pools();
         let metrics = &self.0.metrics;
-        let usage = self.0.tail_usage();
+        let usage = tail_usage(self.0);
         metrics.stream_tails.set(gauge(usage.tails));
         metrics.stream_tail_bytes.set(gauge(usage.bytes));
         metrics.streams_at_tail.set(gauge(usage.subscribers));
@@ -199,7 +199,7 @@ impl Monitor<'_> {
         let delayed = self.0.delayed.fullest();
         self.show_pool(Pool::DelayedPublishes, delayed, DELAY_WAITING_MAX);
         self.0.quotas.show_waiting_changes();
-        self.0.show_fetch_sessions();
+        show_fetch_sessions(self.0);
 
         if let Some(image) = self.0.broker.image() {
             self.show_pool(Pool::Metadata, image.bytes(), METADATA_BYTES_MAX);

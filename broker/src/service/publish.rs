@@ -1,6 +1,6 @@
 //! Appending a batch at its partition's leader, whether local or remote.
 
-pub(super) mod dedup;
+pub(crate) mod dedup;
 
 use crate::cluster::replicas::OnlyIf;
 use crate::peer::link::LinkError;

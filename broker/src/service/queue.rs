@@ -96,7 +96,7 @@ pub(crate) async fn take(
         }
         found => found?,
     };
-    service.allow_verdicts(&verdicts).await?;
+    allow_verdicts(service, &verdicts).await?;
     require_destination(service, &topic, &request.group_id).await?;
     if topic.name.as_str().ends_with(DEAD_LETTERS) {
         service.request_queue_history();
@@ -113,8 +113,7 @@ pub(crate) async fn take(
             .throttle(cx, std::iter::once(topic.name.as_str()), Rate::Read)
             .is_some()
     {
-        let worked = service
-            .work(&topic, &request.group_id, verdicts, None)
+        let worked = work(service, &topic, &request.group_id, verdicts, None)
             .await
             .map_err(mark_ambiguous)?;
         let worked = Worked {
@@ -186,12 +185,11 @@ pub(crate) async fn ack(
     }
 
     let topic = service.user_topic(cx, &request.topic).await?;
-    service.allow_verdicts(&verdicts).await?;
+    allow_verdicts(service, &verdicts).await?;
 
     let warnings = warnings::of_verdicts(&verdicts);
     let total = verdicts.count();
-    let worked = service
-        .work(&topic, &request.group_id, verdicts, None)
+    let worked = work(service, &topic, &request.group_id, verdicts, None)
         .await
         .map_err(mark_ambiguous)?;
 
@@ -292,35 +290,34 @@ fn receipts(field: &str, texts: &[String]) -> ServiceResult<Vec<Receipt>> {
     parsed.collect()
 }
 
-impl Service {
-    /// Checks that every broker that can be the coordinator understands the acknowledgements.
-    async fn allow_verdicts(&self, verdicts: &Verdicts) -> ServiceResult<()> {
-        if verdicts.snooze.is_empty() {
-            return self.allow_queues().await;
-        }
-        self.require_level(Feature::ExtendedJobControl, "snoozing jobs")
-            .await
+/// Checks that every broker that can be the coordinator understands the acknowledgements.
+async fn allow_verdicts(service: &Service, verdicts: &Verdicts) -> ServiceResult<()> {
+    if verdicts.snooze.is_empty() {
+        return service.allow_queues().await;
     }
+    service
+        .require_level(Feature::ExtendedJobControl, "snoozing jobs")
+        .await
+}
 
-    /// Sends acknowledgements to the group's coordinator, and takes new jobs if `take` is set.
-    async fn work(
-        &self,
-        topic: &Topic,
-        group: &GroupId,
-        verdicts: Verdicts,
-        take: Option<Take>,
-    ) -> ServiceResult<Worked> {
-        let wait = take.map_or(Duration::ZERO, |take| Duration::from_millis(take.wait_ms));
-        let request = WorkRequest {
-            group: group.clone(),
-            topic: topic.id,
-            partitions: topic.partitions(),
-            verdicts,
-            take,
-        };
-        let until = Instant::now() + wait + COORDINATOR_WAIT;
-        self.group(requests::work(request), until).await
-    }
+/// Sends acknowledgements to the group's coordinator, and takes new jobs if `take` is set.
+async fn work(
+    service: &Service,
+    topic: &Topic,
+    group: &GroupId,
+    verdicts: Verdicts,
+    take: Option<Take>,
+) -> ServiceResult<Worked> {
+    let wait = take.map_or(Duration::ZERO, |take| Duration::from_millis(take.wait_ms));
+    let request = WorkRequest {
+        group: group.clone(),
+        topic: topic.id,
+        partitions: topic.partitions(),
+        verdicts,
+        take,
+    };
+    let until = Instant::now() + wait + COORDINATOR_WAIT;
+    service.group(requests::work(request), until).await
 }
 
 /// A take request that is waiting for jobs.
@@ -377,10 +374,14 @@ impl Taking {
                 records_max: self.records_max,
                 wait_ms: next_wait_ms(&self.cx, self.deadline),
             };
-            let mut worked = self
-                .service
-                .work(&self.topic, &self.group, verdicts, Some(take))
-                .await?;
+            let mut worked = work(
+                &self.service,
+                &self.topic,
+                &self.group,
+                verdicts,
+                Some(take),
+            )
+            .await?;
             refused.append(&mut worked.refused);
 
             let ReadJobs {
@@ -447,10 +448,7 @@ impl Taking {
     /// are redelivered after their timeout.
     async fn report(&self, verdicts: Verdicts) {
         if verdicts.count() > 0
-            && let Err(error) = self
-                .service
-                .work(&self.topic, &self.group, verdicts, None)
-                .await
+            && let Err(error) = work(&self.service, &self.topic, &self.group, verdicts, None).await
         {
             tracing::debug!(group = %self.group, topic = %self.topic.name, %error, "records could not be \
                 returned to the queue; they will be redelivered after their timeout");

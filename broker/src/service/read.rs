@@ -7,6 +7,6 @@ pub(crate) mod page;
 pub(crate) mod poll;
 pub(crate) mod reader;
 pub(super) mod scan;
-pub(super) mod selection;
+pub(crate) mod selection;
 pub(crate) mod stream;
 pub(crate) mod tails;

@@ -1,7 +1,7 @@
 //! Looks up topics by name. The lookups allow for the fact that this broker's cluster metadata may
 //! be slightly out of date.
 
-mod auto_create;
+pub(crate) mod auto_create;
 
 use crate::cluster::delayed::delay_topic_name;
 use crate::service::Service;

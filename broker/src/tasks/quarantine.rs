@@ -1,6 +1,7 @@
 //! Deletes the files of a corrupt volume if the broker's replicas need their space.
 
 use crate::service::Service;
+use crate::service::admin::discard::discard_files;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -20,7 +21,7 @@ pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::
         loop {
             let started = Instant::now();
             if store.is_crowded_by_quarantine()
-                && let Err(error) = service.discard_files().await
+                && let Err(error) = discard_files(&service).await
             {
                 tracing::warn!(%error, "the files of a corrupt volume were kept, although the replicas need their space");
             }

@@ -1,6 +1,7 @@
 //! Keeps this broker's view of tenant usage up to date.
 
 use crate::service::Service;
+use crate::service::limits::quotas::usage::exchange_usage;
 use pubsub_core::quota::EXCHANGE_MS;
 use std::time::Duration;
 use tokio::time::MissedTickBehavior;
@@ -20,7 +21,7 @@ pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::
         // tenant's recorded usage.
         let has_tenants = service.quotas.has_tenants();
         if std::mem::replace(&mut had_tenants, has_tenants) || has_tenants {
-            cancel.run_until_cancelled(service.exchange_usage()).await;
+            cancel.run_until_cancelled(exchange_usage(&service)).await;
         }
     }
     Ok(())

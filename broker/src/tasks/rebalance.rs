@@ -2,6 +2,7 @@
 //! the controller's thread it would delay heartbeats.
 
 use crate::service::Service;
+use crate::service::admin::rebalance::partition_sizes;
 use anyhow::Context;
 use pubsub_core::control::Command;
 use pubsub_core::control::rebalance::{self, Rebalance};
@@ -30,7 +31,7 @@ async fn plan_forever(service: &Service) -> anyhow::Result<()> {
             .image()
             .filter(|image| broker.status().leading && rebalance::wants_plan(image));
         let Some(image) = wanted else { continue };
-        let sizes = service.partition_sizes(&image).await;
+        let sizes = partition_sizes(service, &image).await;
         let planning = tokio::task::spawn_blocking(move || rebalance::plan(&image, &sizes));
         let plan = planning.await.context("plan a rebalance")?;
         if !plan.moves.is_empty() {

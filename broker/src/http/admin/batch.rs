@@ -4,7 +4,7 @@ use super::create::created;
 use super::{Admin, answer};
 use crate::http::serve::json::{AtMost, read_value};
 use crate::http::serve::{App, Whole};
-use crate::service::admin::{check_bounds, creation};
+use crate::service::admin::{change_all, check_bounds, creation};
 use crate::service::error::{ServiceError, ServiceResult, refusal};
 use axum::extract::State;
 use axum::response::Response;
@@ -61,8 +61,7 @@ pub(crate) async fn create_many(State(app): State<App>, whole: Whole) -> Service
         .iter()
         .filter_map(|(_, change)| change.as_ref().ok().cloned())
         .collect();
-    let mut applied = app
-        .change_all(&whole.cx, &changes, deadline)
+    let mut applied = change_all(&app, &whole.cx, &changes, deadline)
         .await?
         .into_iter();
     let image = app.image().await?;

@@ -3,7 +3,7 @@
 use super::{Admin, answer, broker_in_path};
 use crate::http::serve::{App, Segments, Whole};
 use crate::service::admin::describe::describe_broker;
-use crate::service::admin::discard::Discard;
+use crate::service::admin::discard::{Discard, discard_corrupt};
 use crate::service::admin::named;
 use crate::service::error::{ServiceResult, refusal};
 use axum::Json;
@@ -90,9 +90,7 @@ pub(crate) async fn discard_corrupt_data(
         batches: query.flag("batches"),
     })?;
     let broker = broker_in_path(&broker)?;
-    let found = admin
-        .app
-        .discard_corrupt(&admin.whole.cx, broker, discard, admin.deadline);
+    let found = discard_corrupt(&admin.app, &admin.whole.cx, broker, discard, admin.deadline);
     found.await.map(Json)
 }
 

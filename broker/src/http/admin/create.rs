@@ -4,9 +4,11 @@ use super::{answer, deadline};
 use crate::http::serve::json::read_value;
 use crate::http::serve::query::Query;
 use crate::http::serve::{App, Whole};
+use crate::service::admin;
 use crate::service::admin::describe::describe;
 use crate::service::admin::{check_bounds, creation};
 use crate::service::error::{ServiceResult, invalid_name, topic_not_found};
+use crate::service::groups::retention::retention_warnings;
 use axum::extract::State;
 use axum::response::Response;
 use pubsub_core::control::image::{Image, PartitionEntry};
@@ -84,7 +86,7 @@ pub(crate) async fn create(State(app): State<App>, whole: Whole) -> ServiceResul
     let name = request.name.clone();
     let names_groups = request.retention_groups.is_some();
     let change = creation(request, owner_uid, take_ownership, "query")?;
-    let (outcome, image) = app.change(&whole.cx, change, deadline).await?;
+    let (outcome, image) = admin::change(&app, &whole.cx, change, deadline).await?;
     let ready = if ready {
         Some(wait_ready(&app, outcome.topic, deadline).await)
     } else {
@@ -98,7 +100,7 @@ pub(crate) async fn create(State(app): State<App>, whole: Whole) -> ServiceResul
     };
     if names_groups && let Some(entry) = image.topics.get(&outcome.topic) {
         let topic = describe(&app, &whole.cx, &image, outcome.topic, entry);
-        response.warnings = app.retention_warnings(&whole.cx, &topic).await;
+        response.warnings = retention_warnings(&app, &whole.cx, &topic).await;
     }
     Ok(answer(outcome.at, response))
 }

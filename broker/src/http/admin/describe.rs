@@ -3,7 +3,8 @@
 
 use crate::http::serve::{App, Call, Segments};
 use crate::service::admin::describe::{
-    add_ends, describe, describe_brokers, describe_partitions, followers,
+    add_ends, describe, describe_brokers, describe_controller, describe_partitions, describe_topic,
+    followers, visible_topic,
 };
 use crate::service::error::ServiceResult;
 use crate::service::mirror;
@@ -87,7 +88,7 @@ pub(crate) async fn topic(
     let mut query = call.query();
     let ends = query.flag("ends");
     query.finish()?;
-    let topic = app.describe_topic(&call.cx, &name, ends).await?;
+    let topic = describe_topic(&app, &call.cx, &name, ends).await?;
     let image = app.image().await?;
     Ok(Json(with_mode(&image, topic)))
 }
@@ -108,7 +109,7 @@ pub(crate) async fn replicas(
     Segments(name): Segments<String>,
     call: Call,
 ) -> ServiceResult<Json<TopicReplicas>> {
-    let Topic { name, id, entry } = app.visible_topic(&call.cx, &name).await?;
+    let Topic { name, id, entry } = visible_topic(&app, &call.cx, &name).await?;
     let first = entry.partitions.first();
     let partitions = describe_partitions(&app, id, &entry);
     let owner = partitions.first().and_then(|first| first.leader);
@@ -135,7 +136,7 @@ pub(crate) async fn replicas(
 #[utoipa::path(get, path = "/admin/leader", tag = "admin", responses((status = 200, description = "The \
     controller, as known to this broker", body = ControllerDescription)))]
 pub(crate) async fn controller(State(app): State<App>) -> Json<ControllerDescription> {
-    Json(app.describe_controller())
+    Json(describe_controller(&app))
 }
 
 /// Shows the in-sync replicas of every topic.

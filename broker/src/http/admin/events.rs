@@ -11,7 +11,9 @@ use crate::http::serve::slots::Slot;
 use crate::http::serve::{App, Call, sse};
 use crate::service::context::Context;
 use crate::service::error::ServiceResult;
-use crate::service::monitoring::events::GoOn;
+use crate::service::monitoring;
+use crate::service::monitoring::events;
+use crate::service::monitoring::events::{GoOn, event_id, event_place};
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
@@ -65,10 +67,10 @@ pub(crate) async fn events(State(app): State<App>, call: Call) -> ServiceResult<
         .unwrap_or(EVENTS_DEFAULT);
     let last = Some(header_text(&call.headers, "last-event-id"));
     let after = last.filter(|id| !id.is_empty()).or(query.text("after"));
-    let from = after.map(|id| app.event_place(id));
+    let from = after.map(|id| event_place(&app, id));
     query.finish()?;
     if accepts(&call.headers, "application/json") && !accepts(&call.headers, "text/event-stream") {
-        return Ok(Json(app.events(&call.cx, from, limit).await?.0).into_response());
+        return Ok(Json(events::events(&app, &call.cx, from, limit).await?.0).into_response());
     }
     sse::or_come_back(
         sse::is_event_source(&call.headers),
@@ -93,13 +95,13 @@ struct Follower {
 async fn stream(app: App, cx: Context, from: Option<GoOn>) -> ServiceResult<Response> {
     let place = app.event_streams.enter()?;
     // Subscribe before reading the event log, so that no event is missed in between.
-    let kept = app.monitor(&cx)?.events_kept();
-    let (now, newest) = app.events(&cx, None, 0).await?;
+    let kept = monitoring::monitor(&app, &cx)?.events_kept();
+    let (now, newest) = events::events(&app, &cx, None, 0).await?;
     let (after, greeting) = match from {
         None => (newest, place_mark(&now.last_id)),
-        Some(from) => match (from, app.events(&cx, Some(from), 1).await?) {
+        Some(from) => match (from, events::events(&app, &cx, Some(from), 1).await?) {
             (GoOn::Behind(number), (EventList { reset: false, .. }, _)) => {
-                (from, place_mark(&app.event_id(number)))
+                (from, place_mark(&event_id(&app, number)))
             }
             (_, (list, newest)) => (newest, reset_event(&list)),
         },
@@ -158,11 +160,7 @@ impl Follower {
                 break;
             }
             self.kept.borrow_and_update();
-            match self
-                .app
-                .events(&self.cx, Some(self.after), EVENTS_DEFAULT)
-                .await
-            {
+            match events::events(&self.app, &self.cx, Some(self.after), EVENTS_DEFAULT).await {
                 Ok((list, after)) => (piece, self.after) = (written(&list), after),
                 Err(error) => {
                     tracing::warn!(%error, "an event stream ended");

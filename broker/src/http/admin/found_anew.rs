@@ -3,6 +3,7 @@
 
 use super::{Admin, answer, broker_in_path};
 use crate::http::serve::{App, Call, Segments};
+use crate::service::admin::recovery;
 use crate::service::error::ServiceResult;
 use axum::Json;
 use axum::extract::State;
@@ -39,7 +40,7 @@ pub(crate) async fn recovery_state(
     Segments(broker): Segments<String>,
     call: Call,
 ) -> ServiceResult<Json<RecoveryState>> {
-    let (remains, volume) = app.remains(&call.cx, broker_in_path(&broker)?)?;
+    let (remains, volume) = recovery::remains(&app, &call.cx, broker_in_path(&broker)?)?;
     Ok(Json(RecoveryState { remains, volume }))
 }
 
@@ -64,10 +65,14 @@ pub(crate) async fn recover(
 ) -> ServiceResult<Response> {
     let broker = broker_in_path(&broker)?;
     let request = admin.whole.json::<FoundAnewRequest>()?;
-    let (at, described) = admin
-        .app
-        .recover(&admin.whole.cx, broker, request.lost, admin.deadline)
-        .await?;
+    let (at, described) = recovery::recover(
+        &admin.app,
+        &admin.whole.cx,
+        broker,
+        request.lost,
+        admin.deadline,
+    )
+    .await?;
     Ok(answer(at, described))
 }
 

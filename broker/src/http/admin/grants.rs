@@ -3,6 +3,8 @@
 use super::{Admin, answer};
 use crate::http::serve::call::header_text;
 use crate::http::serve::{App, Call, Segments};
+use crate::service::access::grants::{export_grants, hash_passwords};
+use crate::service::admin::describe;
 use crate::service::error::ServiceResult;
 use axum::Json;
 use axum::extract::State;
@@ -32,9 +34,9 @@ pub(crate) async fn list(State(app): State<App>, call: Call) -> ServiceResult<Js
     query.finish()?;
 
     let mut grants = if is_export {
-        app.export_grants(&call.cx).await?
+        export_grants(&app, &call.cx).await?
     } else {
-        app.grants(&call.cx).await?
+        describe::grants(&app, &call.cx).await?
     };
 
     let agent = header_text(&call.headers, header::USER_AGENT);
@@ -64,7 +66,7 @@ pub(crate) async fn list(State(app): State<App>, call: Call) -> ServiceResult<Js
 pub(crate) async fn put(Segments(name): Segments<String>, admin: Admin) -> ServiceResult<Response> {
     let grant: GrantSpec = admin.whole.json()?;
     let cx = &admin.whole.cx;
-    let grant = admin.app.hash_passwords(cx, &name, grant).await?;
+    let grant = hash_passwords(&admin.app, cx, &name, grant).await?;
     let (applied, _) = admin.change(Change::SetGrant(name, grant.clone())).await?;
     Ok(answer(applied.at, grant.without_secrets()))
 }
@@ -94,7 +96,7 @@ pub(crate) async fn remove(
 )]
 pub(crate) async fn account_keys(State(app): State<App>, call: Call) -> ServiceResult<Json<Value>> {
     Ok(Json(
-        app.account_keys(&call.cx)
+        describe::account_keys(&app, &call.cx)
             .await?
             .as_deref()
             .cloned()

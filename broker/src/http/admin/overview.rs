@@ -5,8 +5,8 @@ use crate::http::admin::broker_in_path;
 use crate::http::serve::{App, Call, Segments};
 use crate::service::admin::describe::describe_brokers;
 use crate::service::error::{ServiceResult, refusal, unavailable};
-use crate::service::mirror;
 use crate::service::monitoring::{Load, Monitor};
+use crate::service::{mirror, monitoring};
 use axum::Json;
 use axum::extract::State;
 use futures::future::join_all;
@@ -250,7 +250,7 @@ fn awaited_brokers(image: &Image) -> impl Iterator<Item = String> {
 #[utoipa::path(get, path = "/admin/overview", tag = "admin", responses((status = 200, description = "Cluster \
     health as seen by this broker, and the load that each broker reports", body = Overview)))]
 pub(crate) async fn overview(State(app): State<App>, call: Call) -> ServiceResult<Json<Overview>> {
-    let monitor = app.monitor(&call.cx)?;
+    let monitor = monitoring::monitor(&app, &call.cx)?;
     let image = app.image().await?;
     let status = monitor.status();
     let gossip = monitor.gossip();
@@ -304,7 +304,7 @@ pub(crate) async fn load(
     Segments(broker): Segments<String>,
     call: Call,
 ) -> ServiceResult<Json<Load>> {
-    let monitor = app.monitor(&call.cx)?;
+    let monitor = monitoring::monitor(&app, &call.cx)?;
     let id = broker_in_path(&broker)?;
     if !app.image().await?.brokers.contains_key(&id) {
         return Err(refusal(&Refusal::BrokerNotFound { broker: id }));

@@ -3,6 +3,7 @@
 use super::Admin;
 use crate::http::serve::Segments;
 use crate::service::admin::changeable;
+use crate::service::admin::purge::purge_topic;
 use crate::service::error::ServiceResult;
 use axum::Json;
 use pubsub_core::wire::error::Problem;
@@ -32,7 +33,8 @@ pub(crate) async fn purge(
     } = admin;
     let name = changeable(name, "path")?;
     let request = whole.json()?;
-    app.purge_topic(
+    purge_topic(
+        &app,
         &whole.cx,
         name.as_str(),
         request,

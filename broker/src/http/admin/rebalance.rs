@@ -2,7 +2,7 @@
 
 use super::{Admin, answer, broker_in_path};
 use crate::http::serve::{App, Call, Segments};
-use crate::service::admin::named;
+use crate::service::admin::{named, rebalance};
 use crate::service::error::ServiceResult;
 use axum::Json;
 use axum::extract::State;
@@ -21,7 +21,7 @@ pub(crate) async fn rebalance_plan(
     State(app): State<App>,
     call: Call,
 ) -> ServiceResult<Json<RebalancePlan>> {
-    Ok(Json(app.rebalance_plan(&call.cx).await?))
+    Ok(Json(rebalance::rebalance_plan(&app, &call.cx).await?))
 }
 
 /// Starts a rebalance, unless one is running. It evens out replicas and leaders in the background, while the cluster is healthy.
@@ -46,7 +46,7 @@ async fn change_and_report(admin: Admin, change: Change) -> ServiceResult<Respon
     let (applied, _) = admin.change(change).await?;
     Ok(answer(
         applied.at,
-        admin.app.rebalance_plan(&admin.whole.cx).await?,
+        rebalance::rebalance_plan(&admin.app, &admin.whole.cx).await?,
     ))
 }
 

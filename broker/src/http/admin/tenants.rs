@@ -2,6 +2,7 @@
 
 use super::{Admin, answer};
 use crate::http::serve::{App, Call, Segments};
+use crate::service::access::tenants;
 use crate::service::error::ServiceResult;
 use axum::Json;
 use axum::extract::State;
@@ -58,7 +59,7 @@ pub(crate) async fn list_tenants(
     State(app): State<App>,
     call: Call,
 ) -> ServiceResult<Json<Vec<TenantDescription>>> {
-    app.tenants(&call.cx).await.map(Json)
+    tenants::tenants(&app, &call.cx).await.map(Json)
 }
 
 /// Describes a tenant with its quotas and usage.
@@ -75,7 +76,7 @@ pub(crate) async fn describe_tenant(
     Segments(name): Segments<String>,
     call: Call,
 ) -> ServiceResult<Json<TenantDescription>> {
-    app.tenant(&call.cx, &name).await.map(Json)
+    tenants::tenant(&app, &call.cx, &name).await.map(Json)
 }
 
 /// Creates or replaces a tenant.
@@ -102,7 +103,7 @@ pub(crate) async fn set_tenant(
         .await?;
     Ok(answer(
         applied.at,
-        admin.app.tenant(&admin.whole.cx, &name).await?,
+        tenants::tenant(&admin.app, &admin.whole.cx, &name).await?,
     ))
 }
 

@@ -2,6 +2,9 @@
 
 use crate::http::serve::{App, Call, Segments, Whole};
 use crate::service::error::ServiceResult;
+use crate::service::transactions::incomplete::{
+    abort_at_offset, abort_incomplete, incomplete_transactions,
+};
 use axum::Json;
 use axum::extract::State;
 use pubsub_core::wire::error::Problem;
@@ -23,7 +26,7 @@ pub(crate) async fn list_transactions(
     call: Call,
 ) -> ServiceResult<Json<TransactionList>> {
     let topic = call.query().text("topic").map(str::to_owned);
-    app.incomplete_transactions(&call.cx, topic.as_deref())
+    incomplete_transactions(&app, &call.cx, topic.as_deref())
         .await
         .map(Json)
 }
@@ -42,7 +45,7 @@ pub(crate) async fn abort_transaction(
     Segments(id): Segments<String>,
     call: Call,
 ) -> ServiceResult<Json<TransactionDetail>> {
-    app.abort_incomplete(&call.cx, &id).await.map(Json)
+    abort_incomplete(&app, &call.cx, &id).await.map(Json)
 }
 
 /// Aborts a hanging transaction, which has no transactional id any more.
@@ -67,7 +70,7 @@ pub(crate) async fn abort_hanging_transaction(
         first_offset,
         ..
     } = whole.json()?;
-    app.abort_at_offset(&whole.cx, (&topic, partition), first_offset)
+    abort_at_offset(&app, &whole.cx, (&topic, partition), first_offset)
         .await
         .map(Json)
 }

@@ -4,6 +4,7 @@
 use super::Publish;
 use super::body::Body;
 use super::json::NewRecord;
+use crate::service::delayed::is_delayed_pending;
 use crate::service::error::{ServiceError, ServiceResult, partly};
 use crate::service::publish::together;
 use crate::service::topics::Topic;
@@ -143,9 +144,7 @@ impl Publish<'_> {
         }
 
         let position = (earlier.due_ms, earlier.origin);
-        let check = self
-            .app
-            .is_delayed_pending(earlier.source, self.topic.id, position);
+        let check = is_delayed_pending(self.app, earlier.source, self.topic.id, position);
         match tokio::time::timeout_at(self.deadline, check).await {
             Ok(Ok(true)) => None,
             // The records may have been delivered during the check.

@@ -5,6 +5,7 @@ use crate::http::serve::leased::leased;
 use crate::http::serve::query::percent_decode;
 use crate::http::serve::{App, Call};
 use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::read::lookup;
 use crate::service::read::lookup::Found;
 use axum::extract::State;
 use axum::response::Response;
@@ -65,7 +66,7 @@ pub(crate) async fn look_up(State(app): State<App>, call: Call) -> ServiceResult
         partition,
         batch,
         lease,
-    } = app.look_up(&call.cx, &topic, &key).await?;
+    } = lookup::look_up(&app, &call.cx, &topic, &key).await?;
     let mut out = b"{\"topic\":".to_vec();
     write_value(&mut out, &topic);
     for record in batch.records() {

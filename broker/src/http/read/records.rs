@@ -11,6 +11,7 @@ use crate::service::error::{ServiceError, ServiceResult, internal};
 use crate::service::limits::memory::Lease;
 use crate::service::read::fetch::rotation::Filled;
 use crate::service::read::fetch::{Cursor, Reading, beyond, is_beyond, nobody};
+use crate::service::read::offsets::resolve_for;
 use crate::service::read::page::Page;
 use crate::service::topics::Topic;
 use axum::extract::State;
@@ -164,9 +165,7 @@ pub(crate) async fn records(
         whole_batches: form == Form::Batches,
         ..Reading::of(&app, &topic, &cx)
     };
-    let from = app
-        .resolve_for(&mut reading, &topic, tp, wanted.from)
-        .await?;
+    let from = resolve_for(&app, &mut reading, &topic, tp, wanted.from).await?;
     let cursor = Cursor::new(tp, from);
     let Filled {
         mut pages,

@@ -16,6 +16,7 @@ use crate::net::descriptors;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::read::selection::select_topics;
 use crate::service::read::stream::{Follower, Source, StreamOptions};
 use crate::service::topics::Topic;
 use axum::body::Body;
@@ -155,7 +156,7 @@ async fn open_selector(app: &App, call: Call) -> ServiceResult<Response> {
     }
 
     if call.method == Method::HEAD {
-        app.select_topics(&call.cx, &selector).await?;
+        select_topics(app, &call.cx, &selector).await?;
         return Ok(events(Body::empty()));
     }
     let source = Source::Selector(selector, resumed);

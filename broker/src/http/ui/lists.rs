@@ -4,8 +4,8 @@ use crate::http::route::Route;
 use crate::http::serve::{App, Call};
 use crate::service::access::authorization::Requires;
 use crate::service::error::ServiceResult;
-use crate::service::monitoring::console::groups::GroupRows;
-use crate::service::monitoring::console::topics::TopicRows;
+use crate::service::monitoring::console::groups::{GroupRows, group_rows};
+use crate::service::monitoring::console::topics::{TopicRows, topic_rows};
 use axum::Json;
 use axum::extract::State;
 
@@ -17,10 +17,10 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 async fn topics(State(app): State<App>, call: Call) -> ServiceResult<Json<TopicRows>> {
-    app.topic_rows(&call.cx).await.map(Json)
+    topic_rows(&app, &call.cx).await.map(Json)
 }
 
 async fn groups(State(app): State<App>, call: Call) -> ServiceResult<Json<GroupRows>> {
     let topic = call.query().text("topic").map(str::to_owned);
-    app.group_rows(&call.cx, topic.as_deref()).await.map(Json)
+    group_rows(&app, &call.cx, topic.as_deref()).await.map(Json)
 }

@@ -12,7 +12,9 @@ use crate::http::serve::{App, Call};
 use crate::login::Callback;
 use crate::service::access::authorization::Requires;
 use crate::service::error::ServiceResult;
-use crate::service::monitoring::console::{Permissions, permissions};
+use crate::service::monitoring::console::{
+    Permissions, finish_login, login_providers, permissions, start_login,
+};
 use axum::Json;
 use axum::extract::{MatchedPath, State};
 use axum::response::{AppendHeaders, IntoResponse, Response};
@@ -36,13 +38,14 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 async fn providers(State(app): State<App>) -> Json<Value> {
-    Json(json!({ "providers": app.login_providers() }))
+    Json(json!({ "providers": login_providers(&app, ) }))
 }
 
 async fn start(State(app): State<App>, route: MatchedPath, call: Call) -> ServiceResult<Response> {
     let query = call.query();
     let text = |name| query.text(name).unwrap_or_default();
-    let (url, attempt) = app.start_login(
+    let (url, attempt) = start_login(
+        &app,
         text("provider"),
         text("redirect_uri"),
         text("prompt") == "login",
@@ -68,9 +71,13 @@ async fn finish(
         state: &state,
         issuer: issuer.as_deref(),
     };
-    let cx = app
-        .finish_login(&call.cx, cookie(&call.headers, ATTEMPT_COOKIE), &callback)
-        .await?;
+    let cx = finish_login(
+        &app,
+        &call.cx,
+        cookie(&call.headers, ATTEMPT_COOKIE),
+        &callback,
+    )
+    .await?;
     call.cx = cx;
     let session = session_cookie(&route, &call);
     call.cx.audit("login", "cluster", session.as_ref().err());

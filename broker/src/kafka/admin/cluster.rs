@@ -4,6 +4,7 @@ use super::Refused;
 use crate::auth::scram::ITERATIONS;
 use crate::kafka::metadata::cluster_operations;
 use crate::kafka::{Begun, Conversation, deferred};
+use crate::service::admin::describe;
 use crate::service::error::ServiceError;
 use pubsub_core::kafka::Code;
 use pubsub_core::kafka::cluster::acls::{self, Filter};
@@ -57,7 +58,7 @@ impl Conversation {
         let filter = Filter::read(request)?;
         let (service, cx) = self.caller();
         Ok(deferred(async move {
-            let acls = match service.grants(&cx).await {
+            let acls = match describe::grants(&service, &cx).await {
                 // If authentication is off, respond with `SecurityDisabled`. Kafka's MirrorMaker 2
                 // skips copying ACLs when it gets this error code.
                 _ if !service.access().requires_token() => Err((
@@ -77,7 +78,7 @@ impl Conversation {
         let (service, cx) = self.caller();
         Ok(deferred(async move {
             let iterations = ITERATIONS.get().cast_signed();
-            match service.grants(&cx).await {
+            match describe::grants(&service, &cx).await {
                 Ok(grants) => users::describe(&mut to, &wanted, &grants, iterations),
                 Err(error) => users::refuse_description(&mut to, &grants_refused(&error)),
             }

@@ -2,6 +2,8 @@
 
 use super::{AT_ONCE, Admin, broker_ids, refused};
 use crate::kafka::{Begun, Conversation, deferred};
+use crate::service::admin;
+use crate::service::admin::check_change;
 use crate::service::router::concurrency::concurrently;
 use pubsub_core::control::Extras;
 use pubsub_core::kafka::Code;
@@ -88,10 +90,11 @@ impl Admin {
             ..Extras::default()
         });
         let result = if validate_only {
-            self.service.check_change(&self.cx, &change).await.map(drop)
+            check_change(&self.service, &self.cx, &change)
+                .await
+                .map(drop)
         } else {
-            self.service
-                .change(&self.cx, change, self.deadline)
+            admin::change(&self.service, &self.cx, change, self.deadline)
                 .await
                 .map(drop)
         };

@@ -2,6 +2,7 @@
 
 use super::{AT_ONCE, Admin};
 use crate::kafka::{Begun, Conversation, deferred, topic_code};
+use crate::service::admin::purge;
 use crate::service::error::ServiceError;
 use crate::service::router::concurrency::concurrently;
 use pubsub_core::ids::Offset;
@@ -35,17 +36,14 @@ impl Admin {
             .iter()
             .map(|(index, before)| (index.cast_unsigned(), *before))
             .collect();
-        let results = match self
-            .service
-            .purge(&self.cx, &name, wanted, self.deadline)
-            .await
-        {
-            Ok(results) => results
-                .into_iter()
-                .map(|result| result.map_err(|error| code(&error)))
-                .collect(),
-            Err(error) => vec![Err(code(&error)); partitions.len()],
-        };
+        let results =
+            match purge::purge(&self.service, &self.cx, &name, wanted, self.deadline).await {
+                Ok(results) => results
+                    .into_iter()
+                    .map(|result| result.map_err(|error| code(&error)))
+                    .collect(),
+                Err(error) => vec![Err(code(&error)); partitions.len()],
+            };
         (
             name,
             partitions

@@ -3,7 +3,7 @@
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::read::fetch::session_pool::SessionMemory;
+use crate::service::read::fetch::session_pool::{SessionMemory, reserve_fetch_session};
 use pubsub_core::access::Identity;
 use pubsub_core::kafka::Code;
 use pubsub_core::kafka::fetch_session::FetchSession;
@@ -52,7 +52,7 @@ impl SessionSlot {
         if session.is_empty() {
             return Ok(None);
         }
-        let memory = service.reserve_fetch_session(cx, session.bytes());
+        let memory = reserve_fetch_session(service, cx, session.bytes());
         Ok(memory.map(|memory| Held {
             session,
             owner: cx.principal.identity().cloned(),
@@ -87,7 +87,7 @@ impl SessionSlot {
         let needed = held.session.bytes();
         if needed != reserved {
             drop(held.memory);
-            let memory = service.reserve_fetch_session(cx, needed);
+            let memory = reserve_fetch_session(service, cx, needed);
             held.memory = memory.ok_or(Code::FetchSessionIdNotFound)?;
         }
         Ok(Some(held))

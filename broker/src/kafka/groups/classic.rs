@@ -10,7 +10,9 @@ use super::super::{Begun, Conversation, deferred, now};
 use super::{member, member_code, outcome};
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::groups::members::{Member, Refused};
+use crate::service::groups::members;
+use crate::service::groups::members::rebalance::{await_share, join_to_assign};
+use crate::service::groups::members::{Member, Refused, await_kafka_groups, has_kafka_groups};
 use pubsub_core::group::GroupError;
 use pubsub_core::group::classic::MemberError;
 use pubsub_core::group::kafka::{CONSUMER, Join, Opaque, Subscriptions, new_member_id};
@@ -114,7 +116,7 @@ impl Conversation {
         let (service, cx) = self.caller();
         let state = Arc::clone(&self.member);
         Ok(deferred(async move {
-            let synced = match service.assignment(&cx, &member).await {
+            let synced = match members::assignment(&service, &cx, &member).await {
                 Ok(assignment) => {
                     let indices = |partitions: Vec<u32>| {
                         partitions.into_iter().map(u32::cast_signed).collect()
@@ -126,10 +128,11 @@ impl Conversation {
                     let share = Opaque(groups::assignment(&topics.collect::<Vec<_>>()));
                     Ok((CONSUMER.to_owned(), assignment.protocol, share))
                 }
-                Err(Refused::Member(MemberError::Unknown)) if service.has_kafka_groups() => service
-                    .await_share(&cx, &member, shares)
-                    .await
-                    .map_err(Refused::rejoin_if_assigned_to),
+                Err(Refused::Member(MemberError::Unknown)) if has_kafka_groups(&service) => {
+                    await_share(&service, &cx, &member, shares)
+                        .await
+                        .map_err(Refused::rejoin_if_assigned_to)
+                }
                 Err(refused) => Err(refused),
             };
             state
@@ -145,7 +148,7 @@ impl Conversation {
         let (service, cx) = self.caller();
         let state = Arc::clone(&self.member);
         Ok(deferred(async move {
-            let code = match outcome(service.heartbeat(&cx, &member).await) {
+            let code = match outcome(members::heartbeat(&service, &cx, &member).await) {
                 // librdkafka ignores an authorization error in a heartbeat response, and keeps
                 // reading until its session ends. Return `UnknownMemberId` instead, which makes the
                 // client release its partitions. The client then gets the authorization error when
@@ -177,18 +180,12 @@ impl Conversation {
                     .clone()
                     .filter(|_| id.is_empty())
                     .unwrap_or_else(|| id.clone());
-                match outcome(
-                    service
-                        .leave(
-                            &cx,
-                            &Member {
-                                group: group.clone(),
-                                name,
-                                generation: -1,
-                            },
-                        )
-                        .await,
-                ) {
+                let member = Member {
+                    group: group.clone(),
+                    name,
+                    generation: -1,
+                };
+                match outcome(members::leave(&service, &cx, &member).await) {
                     own @ (Code::None | Code::UnknownMemberId | Code::FencedInstanceId) => {
                         left.push((id, instance, own))
                     }
@@ -217,21 +214,20 @@ async fn join_either(
     is_standard: bool,
 ) -> Result<Joined, Refused> {
     let by_member = async || {
-        service
-            .join_to_assign(cx, group, join.clone())
+        join_to_assign(service, cx, group, join.clone())
             .await
             .map(Joined::ByMember)
     };
     let Some(topics) = topics else {
         return by_member().await;
     };
-    if !is_standard && service.await_kafka_groups().await {
+    if !is_standard && await_kafka_groups(service).await {
         match by_member().await {
             Err(Refused::Member(MemberError::Coordinator(GroupError::Polls))) => {}
             joined => return joined,
         }
     }
-    match service.join(cx, group, &join, topics).await {
+    match members::join(service, cx, group, &join, topics).await {
         Err(Refused::Member(MemberError::Coordinator(GroupError::ClientAssigned))) => {
             by_member().await
         }

@@ -2,7 +2,7 @@
 
 use super::super::{Begun, Conversation, deferred, now};
 use super::member_code;
-use crate::service::groups::members::Refused;
+use crate::service::groups::members::{Refused, subscribers};
 use pubsub_core::group::GroupError;
 use pubsub_core::group::classic::MemberError;
 use pubsub_core::group::kafka::{self, Heartbeat, RANGE, Subscription, UNIFORM};
@@ -37,29 +37,29 @@ impl Conversation {
         let (service, cx) = self.caller();
         Ok(deferred(async move {
             let member = Some(heartbeat.profile.id.to_string());
-            let result = match service
-                .consumer_heartbeat(&cx, &group, heartbeat, changed)
-                .await
-            {
-                Ok(kafka::Assigned {
-                    epoch,
-                    partitions,
-                    is_waiting,
-                }) => {
-                    let interval_ms = if is_waiting {
-                        WAITING_INTERVAL_MS
-                    } else {
-                        INTERVAL_MS
-                    };
-                    Ok(Assigned {
-                        member,
+            let result =
+                match subscribers::consumer_heartbeat(&service, &cx, &group, heartbeat, changed)
+                    .await
+                {
+                    Ok(kafka::Assigned {
                         epoch,
-                        interval_ms,
                         partitions,
-                    })
-                }
-                Err(refused) => Err(refusal(&refused)),
-            };
+                        is_waiting,
+                    }) => {
+                        let interval_ms = if is_waiting {
+                            WAITING_INTERVAL_MS
+                        } else {
+                            INTERVAL_MS
+                        };
+                        Ok(Assigned {
+                            member,
+                            epoch,
+                            interval_ms,
+                            partitions,
+                        })
+                    }
+                    Err(refused) => Err(refusal(&refused)),
+                };
             consumer::assigned(&mut to, result);
             to
         }))

@@ -5,6 +5,8 @@ use super::member_code;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::groups::delete;
+use crate::service::groups::members::admin;
+use crate::service::groups::members::admin::group_state;
 use pubsub_core::ids::GroupId;
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::groups::describe::{self, Described, Filter};
@@ -20,7 +22,7 @@ impl Conversation {
         let all = self.kafka.outside.is_some();
         let (service, cx) = self.caller();
         Ok(deferred(async move {
-            match service.summaries(&cx, all).await {
+            match admin::summaries(&service, &cx, all).await {
                 Ok(groups) => filter.write(&mut to, v, Code::None, &groups),
                 Err(_) => filter.write(&mut to, v, Code::CoordinatorLoadInProgress, &[]),
             }
@@ -69,8 +71,7 @@ impl Conversation {
 }
 
 async fn described(service: &Service, cx: &Context, name: &str) -> Result<Described, Code> {
-    let (group, image) = service
-        .group_state(cx, name, true)
+    let (group, image) = group_state(service, cx, name, true)
         .await
         .map_err(|refused| member_code(&refused))?;
     let group = group.ok_or(Code::GroupIdNotFound)?;

@@ -4,6 +4,8 @@ use super::super::{Begun, Conversation, deferred, topic_code};
 use super::{member, member_code, outcome};
 use crate::service::Service;
 use crate::service::context::Context;
+use crate::service::groups::members::admin::{delete_offsets, group_state};
+use crate::service::groups::members::commit_all;
 use crate::service::router::concurrency::concurrently;
 use pubsub_core::group::GroupDescription;
 use pubsub_core::kafka::Code;
@@ -24,7 +26,7 @@ impl Conversation {
             let all: Vec<_> = flat(&places)
                 .map(|(name, partition, it)| (name, partition, it.next, &it.annotation))
                 .collect();
-            let codes = match service.commit_all(&cx, &member, &all).await {
+            let codes = match commit_all(&service, &cx, &member, &all).await {
                 Ok(results) => results.into_iter().map(outcome).collect(),
                 Err(refused) => vec![member_code(&refused); all.len()],
             };
@@ -40,7 +42,7 @@ impl Conversation {
             let all: Vec<_> = flat(&places)
                 .map(|(name, partition, ())| (name, partition))
                 .collect();
-            match service.delete_offsets(&cx, &group, &all).await {
+            match delete_offsets(&service, &cx, &group, &all).await {
                 Ok(results) => {
                     let codes = results.into_iter().map(outcome).collect();
                     offsets::deleted(&mut to, Code::None, &with_codes(&places, codes));
@@ -109,13 +111,11 @@ async fn positions(service: &Service, cx: &Context, asked: Wanted, stable: bool)
             topics: topics.collect(),
         }
     };
-    let (described, image) = match service
-        .group_state(cx, &asked.group, asked.member.is_some())
-        .await
-    {
-        Ok((described, image)) => (described.unwrap_or_default(), image),
-        Err(error) => return refused(member_code(&error)),
-    };
+    let (described, image) =
+        match group_state(service, cx, &asked.group, asked.member.is_some()).await {
+            Ok((described, image)) => (described.unwrap_or_default(), image),
+            Err(error) => return refused(member_code(&error)),
+        };
     if let Err(code) = asked.check_member(&described) {
         return refused(code);
     }

@@ -4,7 +4,9 @@ pub(in crate::kafka) mod admin;
 
 use super::super::{Begun, Conversation, Ended, Reply, deferred, now, topic_code};
 use super::member_code;
+use crate::service::groups::members;
 use crate::service::groups::members::Refused;
+use crate::service::groups::members::share::leave_share_group;
 use crate::service::queue::share::session::{Failure, OfPartition, Served};
 use futures::FutureExt;
 use futures::future::Either;
@@ -54,10 +56,11 @@ impl Conversation {
             };
 
             let result = if epoch < 0 {
-                let left = service.leave_share_group(&cx, &group, profile.id).await;
+                let left = leave_share_group(&service, &cx, &group, profile.id).await;
                 left.map(|()| unassigned)
             } else {
-                let renewed = service.share_heartbeat(&cx, &group, profile, names).await;
+                let renewed =
+                    members::share::share_heartbeat(&service, &cx, &group, profile, names).await;
                 let renewed = renewed.and_then(|assigned| match epoch <= assigned.epoch {
                     true => Ok(assigned),
                     false => Err(GroupError::Fenced.into()),

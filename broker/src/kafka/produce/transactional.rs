@@ -4,7 +4,9 @@ use super::refused;
 use crate::kafka::outside::is_early;
 use crate::kafka::{Conversation, transactions};
 use crate::service::Service;
-use crate::service::transactions::{NOT_ENABLED, Transactor, Verified};
+use crate::service::transactions::{
+    NOT_ENABLED, Transactor, Verified, has_transactions, verify_partitions,
+};
 use pubsub_core::ids::{LeaderEpoch, TopicPartition};
 use pubsub_core::kafka::answers::Produced;
 use pubsub_core::kafka::requests::Produce;
@@ -79,17 +81,17 @@ impl Conversation {
         };
 
         let service = &self.kafka.service;
-        let verified = service
-            .verify_partitions(
-                &self.cx,
-                transactor,
-                &partitions,
-                &mut self.producing.confirmed,
-            )
-            .await;
+        let verified = verify_partitions(
+            service,
+            &self.cx,
+            transactor,
+            &partitions,
+            &mut self.producing.confirmed,
+        )
+        .await;
         let verdict = verified.map_err(|why| {
             let code = transactions::code(&why, Api::Produce, version);
-            if code == Code::NotEnoughReplicas && !service.has_transactions() {
+            if code == Code::NotEnoughReplicas && !has_transactions(service) {
                 return refused(code, NOT_ENABLED);
             }
             let why = format!("the batch could not be added to its transaction: {why}");

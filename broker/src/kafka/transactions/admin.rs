@@ -2,11 +2,13 @@
 
 use crate::kafka::groups::offsets::{flat, with_codes};
 use crate::kafka::{Begun, Conversation, deferred, topic_code};
-use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::ServiceError;
 use crate::service::groups::members::whole_names;
 use crate::service::router::concurrency::concurrently;
+use crate::service::transactions::admin::describe_transaction;
+use crate::service::transactions::producers::{abort_in_partition, active_producers};
+use crate::service::{Service, transactions};
 use pubsub_core::kafka::Code;
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::groups::describe::names;
@@ -39,7 +41,7 @@ impl Conversation {
                 let pattern = pattern.map_err(|_| Code::InvalidRegularExpression)?;
                 // Report failures as `CoordinatorLoadInProgress`. After any other code, Java's
                 // admin client gives up on this broker.
-                let listed = service.list_transactions(&cx, all).await;
+                let listed = transactions::admin::list_transactions(&service, &cx, all).await;
                 let mut listed = listed.map_err(|_| Code::CoordinatorLoadInProgress)?;
                 listed.retain(|(id, _)| {
                     pattern
@@ -77,8 +79,7 @@ impl Conversation {
             let mut results = Vec::new();
             for at in Vec::from_iter(flat(&places).map(|(name, partition, ())| (name, partition))) {
                 results.push(
-                    service
-                        .active_producers(&cx, at, forward)
+                    active_producers(&service, &cx, at, forward)
                         .await
                         .map_err(|error| topic_code(&error)),
                 );
@@ -105,8 +106,7 @@ impl Conversation {
                     codes.push(if commits || is_too_large {
                         Code::InvalidRequest
                     } else {
-                        service
-                            .abort_in_partition(&cx, at, producer)
+                        abort_in_partition(&service, &cx, at, producer)
                             .await
                             .err()
                             .as_ref()
@@ -122,8 +122,7 @@ impl Conversation {
 }
 
 async fn describe(service: &Service, cx: &Context, id: &str) -> Result<Described, Code> {
-    let described = service
-        .describe_transaction(cx, id)
+    let described = describe_transaction(service, cx, id)
         .await
         .map_err(|error| match error.0.status {
             401 | 403 => Code::TransactionalIdAuthorizationFailed,

@@ -20,70 +20,76 @@ const SUBJECT_BYTES_MAX: usize = 255;
 /// The maximum length of a token. It travels in URLs, which many proxies limit to 8 KiB.
 const SIGNED_BYTES_MAX: usize = 4 << 10;
 
-impl Service {
-    /// Issues a token that narrows the caller's `read` permission to some keys of one topic.
-    ///
-    /// # Errors
-    /// 401 or 403 if the caller may not read the topic, 404 if the topic does not exist, and 422
-    /// for an invalid request or a cluster that cannot issue tokens.
-    pub(crate) async fn issue_token(
-        &self,
-        cx: &Context,
-        name: &str,
-        request: TokenRequest,
-    ) -> ServiceResult<EndUserToken> {
-        // An end user can pass the second check, but never the first.
-        cx.is_authenticated()?;
-        cx.may_consume(name, None)?;
-        validate(&request)?;
-        let topic = self.user_topic(cx, name).await?;
-        let image = self.image().await?;
+/// Issues a token that narrows the caller's `read` permission to some keys of one topic.
+///
+/// # Errors
+/// 401 or 403 if the caller may not read the topic, 404 if the topic does not exist, and 422
+/// for an invalid request or a cluster that cannot issue tokens.
+pub(crate) async fn issue_token(
+    service: &Service,
+    cx: &Context,
+    name: &str,
+    request: TokenRequest,
+) -> ServiceResult<EndUserToken> {
+    // An end user can pass the second check, but never the first.
+    cx.is_authenticated()?;
+    cx.may_consume(name, None)?;
+    validate(&request)?;
+    let topic = service.user_topic(cx, name).await?;
+    let image = service.image().await?;
 
-        // An older broker rejects the token, but only while it requires authentication.
-        if !self.all_support(Feature::EndUserTokens) {
-            return Err(ServiceError::new(
-                ProblemCode::Unsupported,
-                "the cluster does not support tokens for end users yet: all brokers must be upgraded",
-            ));
-        }
-
-        if matches!(cx.principal.identity(), Some(Identity::Token(_))) {
-            // Only the first requests wait, because after an upgrade the level takes ten minutes.
-            let until = self
-                .issuers_wait_until
-                .get_or_init(|| Instant::now() + LEVEL_WAIT);
-            self.await_level(Feature::EncryptedIssuers, *until).await;
-        }
-
-        let scope = Scope {
-            subject: request.subject,
-            cluster: image.cluster_id,
-            topic: topic.name,
-            topic_id: topic.id,
-            version: image.at.version,
-            keys: request.keys.into_iter().collect(),
-            key_prefixes: request.key_prefixes.into_iter().collect(),
-        };
-        self.sign_token(cx, scope, request.ttl_ms.unwrap_or(TTL_MS_DEFAULT))
+    // An older broker rejects the token, but only while it requires authentication.
+    if !service.all_support(Feature::EndUserTokens) {
+        return Err(ServiceError::new(
+            ProblemCode::Unsupported,
+            "the cluster does not support tokens for end users yet: all brokers must be upgraded",
+        ));
     }
 
-    fn sign_token(&self, cx: &Context, scope: Scope, ttl_ms: u64) -> ServiceResult<EndUserToken> {
-        let Some(issued) = self.access.sign_for_end_user(&cx.principal, scope, ttl_ms) else {
-            return Err(ServiceError::new(
-                ProblemCode::Unsupported,
-                "the brokers need PUBSUB_CLUSTER_SECRET to sign a token, and that variable is not set",
-            ));
-        };
-        if issued.token.len() > SIGNED_BYTES_MAX {
-            let msg = format!(
-                "the token would have {} bytes, and the maximum is {SIGNED_BYTES_MAX}: use fewer keys, or a \
-                 key prefix",
-                issued.token.len()
-            );
-            return Err(invalid("keys", msg));
-        }
-        Ok(issued)
+    if matches!(cx.principal.identity(), Some(Identity::Token(_))) {
+        // Only the first requests wait, because after an upgrade the level takes ten minutes.
+        let until = service
+            .issuers_wait_until
+            .get_or_init(|| Instant::now() + LEVEL_WAIT);
+        service.await_level(Feature::EncryptedIssuers, *until).await;
     }
+
+    let scope = Scope {
+        subject: request.subject,
+        cluster: image.cluster_id,
+        topic: topic.name,
+        topic_id: topic.id,
+        version: image.at.version,
+        keys: request.keys.into_iter().collect(),
+        key_prefixes: request.key_prefixes.into_iter().collect(),
+    };
+    sign_token(service, cx, scope, request.ttl_ms.unwrap_or(TTL_MS_DEFAULT))
+}
+
+fn sign_token(
+    service: &Service,
+    cx: &Context,
+    scope: Scope,
+    ttl_ms: u64,
+) -> ServiceResult<EndUserToken> {
+    let Some(issued) = service
+        .access
+        .sign_for_end_user(&cx.principal, scope, ttl_ms)
+    else {
+        return Err(ServiceError::new(
+            ProblemCode::Unsupported,
+            "the brokers need PUBSUB_CLUSTER_SECRET to sign a token, and that variable is not set",
+        ));
+    };
+    if issued.token.len() > SIGNED_BYTES_MAX {
+        let msg = format!(
+            "the token would have {} bytes, and the maximum is {SIGNED_BYTES_MAX}: use fewer keys, or a \
+             key prefix",
+            issued.token.len()
+        );
+        return Err(invalid("keys", msg));
+    }
+    Ok(issued)
 }
 
 impl Context {

@@ -11,13 +11,12 @@ use pubsub_core::ids::{BrokerId, TopicName, TopicPartition};
 use pubsub_core::peer::{Change, TopicChange};
 use pubsub_core::wire::error::ProblemCode;
 
-impl Service {
-    /// Returns the replication factor that a new topic gets if the request does not specify one.
-    pub(crate) fn default_replication_factor(&self) -> u32 {
-        self.broker
-            .image()
-            .map_or(1, |image| control::default_replication_factor(&image))
-    }
+/// Returns the replication factor that a new topic gets if the request does not specify one.
+pub(crate) fn default_replication_factor(service: &Service) -> u32 {
+    service
+        .broker
+        .image()
+        .map_or(1, |image| control::default_replication_factor(&image))
 }
 
 /// Builds the controller command that carries out `change`. `image` is the controller's current

@@ -22,75 +22,77 @@ use std::time::Duration;
 /// Stands for the retention groups that the caller may not see.
 const HIDDEN_GROUP: &str = "(hidden)";
 
-impl Service {
-    /// Returns the topic with the given name, if the caller has at least one permission on it.
-    ///
-    /// # Errors
-    /// 403 if the caller has no permission on the topic, 404 if the topic does not exist.
-    pub(crate) async fn visible_topic(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
-        cx.may_describe_topic(name)?;
-        self.topic(cx, name).await
-    }
+/// Returns the topic with the given name, if the caller has at least one permission on it.
+///
+/// # Errors
+/// 403 if the caller has no permission on the topic, 404 if the topic does not exist.
+pub(crate) async fn visible_topic(
+    service: &Service,
+    cx: &Context,
+    name: &str,
+) -> ServiceResult<Topic> {
+    cx.may_describe_topic(name)?;
+    service.topic(cx, name).await
+}
 
-    /// Returns all grants of the cluster, without the verifiers of their SCRAM users.
-    ///
-    /// # Errors
-    /// 401 if the caller is not authenticated, 403 if the caller is not an administrator.
-    pub(crate) async fn grants(&self, cx: &Context) -> ServiceResult<GrantSpecs> {
-        cx.may_administer()?;
-        let grants = self.image().await?.grants.as_ref().clone();
-        Ok(grants
-            .into_iter()
-            .map(|(name, grant)| (name, grant.without_secrets()))
-            .collect())
-    }
+/// Returns all grants of the cluster, without the verifiers of their SCRAM users.
+///
+/// # Errors
+/// 401 if the caller is not authenticated, 403 if the caller is not an administrator.
+pub(crate) async fn grants(service: &Service, cx: &Context) -> ServiceResult<GrantSpecs> {
+    cx.may_administer()?;
+    let grants = service.image().await?.grants.as_ref().clone();
+    Ok(grants
+        .into_iter()
+        .map(|(name, grant)| (name, grant.without_secrets()))
+        .collect())
+}
 
-    /// Returns the keys that verify service account tokens.
-    ///
-    /// # Errors
-    /// 401 if the caller is not authenticated, 403 if the caller is not an administrator.
-    pub(crate) async fn account_keys(
-        &self,
-        cx: &Context,
-    ) -> ServiceResult<Option<Arc<serde_json::Value>>> {
-        cx.may_administer()?;
-        Ok(self.image().await?.account_keys.clone())
-    }
+/// Returns the keys that verify service account tokens.
+///
+/// # Errors
+/// 401 if the caller is not authenticated, 403 if the caller is not an administrator.
+pub(crate) async fn account_keys(
+    service: &Service,
+    cx: &Context,
+) -> ServiceResult<Option<Arc<serde_json::Value>>> {
+    cx.may_administer()?;
+    Ok(service.image().await?.account_keys.clone())
+}
 
-    pub(crate) fn describe_controller(&self) -> ControllerDescription {
-        let status = self.broker.status();
-        ControllerDescription {
-            broker_id: self.id,
-            this_broker_is_leader: status.leading,
-            controller_id: status.controller,
-            leader_id: status.controller,
-            controller_epoch: status.epoch,
-        }
+pub(crate) fn describe_controller(service: &Service) -> ControllerDescription {
+    let status = service.broker.status();
+    ControllerDescription {
+        broker_id: service.id,
+        this_broker_is_leader: status.leading,
+        controller_id: status.controller,
+        leader_id: status.controller,
+        controller_epoch: status.epoch,
     }
+}
 
-    /// Describes a topic. If `ends` is set, also asks other brokers for the start and end offsets
-    /// of partitions that have no replica on this broker.
-    ///
-    /// # Errors
-    /// 403 if the caller has no permission on the topic, 404 if the topic does not exist.
-    pub(crate) async fn describe_topic(
-        &self,
-        cx: &Context,
-        name: &str,
-        ends: bool,
-    ) -> ServiceResult<TopicDescription> {
-        let topic = self.visible_topic(cx, name).await?;
-        let image = self.image().await?;
-        let entry = image
-            .topics
-            .get(&topic.id)
-            .ok_or_else(|| topic_not_found(name))?;
-        let mut described = describe(self, cx, &image, topic.id, entry);
-        if ends {
-            add_ends(self, std::slice::from_mut(&mut described)).await;
-        }
-        Ok(described)
+/// Describes a topic. If `ends` is set, also asks other brokers for the start and end offsets
+/// of partitions that have no replica on this broker.
+///
+/// # Errors
+/// 403 if the caller has no permission on the topic, 404 if the topic does not exist.
+pub(crate) async fn describe_topic(
+    service: &Service,
+    cx: &Context,
+    name: &str,
+    ends: bool,
+) -> ServiceResult<TopicDescription> {
+    let topic = visible_topic(service, cx, name).await?;
+    let image = service.image().await?;
+    let entry = image
+        .topics
+        .get(&topic.id)
+        .ok_or_else(|| topic_not_found(name))?;
+    let mut described = describe(service, cx, &image, topic.id, entry);
+    if ends {
+        add_ends(service, std::slice::from_mut(&mut described)).await;
     }
+    Ok(described)
 }
 
 pub(crate) fn followers(entry: &PartitionEntry) -> Vec<BrokerId> {
@@ -291,6 +293,6 @@ impl Operation for Describe {
 
     async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
         let cx = Context::of_peer(Principal::System);
-        service.describe_topic(&cx, self.0.as_str(), false).await
+        describe_topic(service, &cx, self.0.as_str(), false).await
     }
 }

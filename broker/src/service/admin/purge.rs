@@ -1,10 +1,12 @@
 //! Deleting the oldest records of partitions on request.
 
 use crate::service::Service;
+use crate::service::admin::topic_to_manage;
 use crate::service::context::Context;
 use crate::service::error::{
     ServiceError, ServiceResult, append, past_the_end, refusal, unavailable,
 };
+use crate::service::read::offsets::find_offset;
 use crate::service::router::Operation;
 use crate::service::router::concurrency::concurrently;
 use crate::service::topics::Topic;
@@ -29,217 +31,214 @@ const PARTITIONS_AT_ONCE: usize = 64;
 /// also the timeout for asking another broker to drop its cached records.
 const PEER_WAIT: Duration = Duration::from_secs(1);
 
-impl Service {
-    /// Deletes the oldest records of the given partitions. In each partition, deletes the records
-    /// below the given offset, or below the high watermark if the offset is `None`.
-    ///
-    /// Returns each partition's new log start. Before this method returns, the new log start is
-    /// durable on every live replica and on every replica that could become leader.
-    ///
-    /// # Errors
-    /// The whole request fails with 401, 403 or 404, with `CONFLICT` if the topic is compacted and
-    /// has no retention, or with `UNSUPPORTED` during an upgrade.
-    ///
-    /// A single partition fails with `OFFSET_OUT_OF_RANGE`, with 503 if nothing was deleted, or
-    /// with 504 if records may have been deleted. Retrying with the same offset is safe.
-    ///
-    /// # Cancel safety
-    /// Dropping the future does not stop the deletion.
-    pub(crate) async fn purge(
-        &self,
-        cx: &Context,
-        name: &str,
-        partitions: Vec<(u32, Option<Offset>)>,
-        deadline: Instant,
-    ) -> ServiceResult<Vec<ServiceResult<Offset>>> {
-        let topic = self.topic_to_manage(cx, name, ACTION).await?;
-        let allowed = match kafka_settings::is_only_compacted(&topic.entry.config) {
-            true => Err(only_compacted(&topic)),
-            false => self.allow_purge().await,
-        };
-        allowed.inspect_err(|error| cx.audit(ACTION, name, Some(error)))?;
-        self.purge_partitions(cx, topic, partitions, deadline).await
-    }
+/// Deletes the oldest records of the given partitions. In each partition, deletes the records
+/// below the given offset, or below the high watermark if the offset is `None`.
+///
+/// Returns each partition's new log start. Before this function returns, the new log start is
+/// durable on every live replica and on every replica that could become leader.
+///
+/// # Errors
+/// The whole request fails with 401, 403 or 404, with `CONFLICT` if the topic is compacted and
+/// has no retention, or with `UNSUPPORTED` during an upgrade.
+///
+/// A single partition fails with `OFFSET_OUT_OF_RANGE`, with 503 if nothing was deleted, or
+/// with 504 if records may have been deleted. Retrying with the same offset is safe.
+///
+/// # Cancel safety
+/// Dropping the future does not stop the deletion.
+pub(crate) async fn purge(
+    service: &Service,
+    cx: &Context,
+    name: &str,
+    partitions: Vec<(u32, Option<Offset>)>,
+    deadline: Instant,
+) -> ServiceResult<Vec<ServiceResult<Offset>>> {
+    let topic = topic_to_manage(service, cx, name, ACTION).await?;
+    let allowed = match kafka_settings::is_only_compacted(&topic.entry.config) {
+        true => Err(only_compacted(&topic)),
+        false => allow_purge(service).await,
+    };
+    allowed.inspect_err(|error| cx.audit(ACTION, name, Some(error)))?;
+    purge_partitions(service, cx, topic, partitions, deadline).await
+}
 
-    /// Deletes records of a topic or of one partition: either all records, or the records before an
-    /// offset or a time. This method also accepts compacted topics, which [`Service::purge`]
-    /// rejects for compatibility with Kafka.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`Service::purge`], except that an upgrade in progress results
-    /// in 503. Returns `TOPIC_OWNED` if the topic has an owner other than `owner_uid`. If only some
-    /// partitions were purged, the error is marked as ambiguous.
-    ///
-    /// # Cancel safety
-    /// Dropping the future does not stop the deletion.
-    pub(crate) async fn purge_topic(
-        &self,
-        cx: &Context,
-        name: &str,
-        request: PurgeRequest,
-        owner_uid: Option<&str>,
-        deadline: Instant,
-    ) -> ServiceResult<Purged> {
-        let topic = self.topic_to_manage(cx, name, ACTION).await?;
-        let planned = async {
-            if let Some(uid) = owner_uid {
-                check_owner(&*self.image().await?, &topic.name, uid)
-                    .map_err(|refused| refusal(&refused))?;
-            }
-            // Report an upgrade in progress as a temporary condition (503), as the other changes
-            // under `/admin` do.
-            self.allow_purge()
-                .await
-                .map_err(|error| unavailable(error.0.detail.to_string()))?;
-            self.purge_bounds(&topic, request).await
-        };
-        let bounds = planned
+/// Deletes records of a topic or of one partition: either all records, or the records before an
+/// offset or a time. This function also accepts compacted topics, which [`purge`]
+/// rejects for compatibility with Kafka.
+///
+/// # Errors
+/// Returns the same errors as [`purge`], except that an upgrade in progress results
+/// in 503. Returns `TOPIC_OWNED` if the topic has an owner other than `owner_uid`. If only some
+/// partitions were purged, the error is marked as ambiguous.
+///
+/// # Cancel safety
+/// Dropping the future does not stop the deletion.
+pub(crate) async fn purge_topic(
+    service: &Service,
+    cx: &Context,
+    name: &str,
+    request: PurgeRequest,
+    owner_uid: Option<&str>,
+    deadline: Instant,
+) -> ServiceResult<Purged> {
+    let topic = topic_to_manage(service, cx, name, ACTION).await?;
+    let planned = async {
+        if let Some(uid) = owner_uid {
+            check_owner(&*service.image().await?, &topic.name, uid)
+                .map_err(|refused| refusal(&refused))?;
+        }
+        // Report an upgrade in progress as a temporary condition (503), as the other changes
+        // under `/admin` do.
+        allow_purge(service)
             .await
-            .inspect_err(|error| cx.audit(ACTION, name, Some(error)))?;
-        let id = topic.id;
-        let partitions = bounds
-            .iter()
-            .map(|(partition, _)| *partition)
-            .collect::<Vec<_>>();
-        let mut log_starts = Vec::new();
-        let mut errors = Vec::new();
-        let results = self.purge_partitions(cx, topic, bounds, deadline).await?;
-        for (partition, result) in partitions.into_iter().zip(results) {
-            match result {
-                Ok(log_start) => log_starts.push((partition, log_start)),
-                Err(error) => errors.push(error),
-            }
-        }
-        let purged = Purged::new(name, &log_starts);
-        if !log_starts.is_empty() {
-            // Notify the group coordinators of the deletion. Errors are ignored, because a
-            // coordinator that misses the notification detects the deletion the next time it scans
-            // the topic for its work queues.
-            let _ = self
-                .group(requests::purged(id, log_starts), Instant::now() + PEER_WAIT)
-                .await;
-        }
-        match errors.iter().max_by_key(|error| error.is_ambiguous()) {
-            None => Ok(purged),
-            Some(error) if purged.partitions.is_empty() => Err(error.clone()),
-            Some(error) => Err(partly_purged(purged.partitions.len(), errors.len(), error)),
+            .map_err(|error| unavailable(error.0.detail.to_string()))?;
+        purge_bounds(service, &topic, request).await
+    };
+    let bounds = planned
+        .await
+        .inspect_err(|error| cx.audit(ACTION, name, Some(error)))?;
+    let id = topic.id;
+    let partitions = bounds
+        .iter()
+        .map(|(partition, _)| *partition)
+        .collect::<Vec<_>>();
+    let mut log_starts = Vec::new();
+    let mut errors = Vec::new();
+    let results = purge_partitions(service, cx, topic, bounds, deadline).await?;
+    for (partition, result) in partitions.into_iter().zip(results) {
+        match result {
+            Ok(log_start) => log_starts.push((partition, log_start)),
+            Err(error) => errors.push(error),
         }
     }
+    let purged = Purged::new(name, &log_starts);
+    if !log_starts.is_empty() {
+        // Notify the group coordinators of the deletion. Errors are ignored, because a
+        // coordinator that misses the notification detects the deletion the next time it scans
+        // the topic for its work queues.
+        let _ = service
+            .group(requests::purged(id, log_starts), Instant::now() + PEER_WAIT)
+            .await;
+    }
+    match errors.iter().max_by_key(|error| error.is_ambiguous()) {
+        None => Ok(purged),
+        Some(error) if purged.partitions.is_empty() => Err(error.clone()),
+        Some(error) => Err(partly_purged(purged.partitions.len(), errors.len(), error)),
+    }
+}
 
-    /// Returns the partitions that a request selects, each with the offset before which records are
-    /// deleted, or `None` to delete all records.
-    async fn purge_bounds(
-        &self,
-        topic: &Topic,
-        request: PurgeRequest,
-    ) -> ServiceResult<Vec<(u32, Option<Offset>)>> {
-        let fault = |msg: String| ServiceError::field("value_error", &["body", "before_ms"], msg);
-        let partitions = match request.partition {
-            None if request.before_offset.is_none() => 0..topic.partitions(),
-            named => topic
-                .partition_or_only(named, "body")
-                .map(|at| at.partition..at.partition + 1)?,
-        };
-        let Some(ms) = request.before_ms else {
-            return Ok(partitions
-                .map(|partition| (partition, request.before_offset))
-                .collect());
-        };
-        if request.before_offset.is_some() {
-            return Err(fault(
-                "before_ms cannot be combined with before_offset".to_owned(),
-            ));
+/// Returns the partitions that a request selects, each with the offset before which records are
+/// deleted, or `None` to delete all records.
+async fn purge_bounds(
+    service: &Service,
+    topic: &Topic,
+    request: PurgeRequest,
+) -> ServiceResult<Vec<(u32, Option<Offset>)>> {
+    let fault = |msg: String| ServiceError::field("value_error", &["body", "before_ms"], msg);
+    let partitions = match request.partition {
+        None if request.before_offset.is_none() => 0..topic.partitions(),
+        named => topic
+            .partition_or_only(named, "body")
+            .map(|at| at.partition..at.partition + 1)?,
+    };
+    let Some(ms) = request.before_ms else {
+        return Ok(partitions
+            .map(|partition| (partition, request.before_offset))
+            .collect());
+    };
+    if request.before_offset.is_some() {
+        return Err(fault(
+            "before_ms cannot be combined with before_offset".to_owned(),
+        ));
+    }
+    if let Some((unit, meant)) =
+        time_meant(ms.into()).filter(|(unit, _)| *unit != Unit::Milliseconds)
+    {
+        let msg = format!(
+            "the time appears to be in {unit:?}, but it must be in milliseconds since 1970: use {meant}"
+        );
+        return Err(fault(msg.to_lowercase()));
+    }
+    let searches = futures::stream::iter(partitions).map(|partition| async move {
+        let found = find_offset(service, topic, partition, Start::Timestamp(ms)).await;
+        found.map(|offset| (partition, Some(offset)))
+    });
+    searches.buffered(PARTITIONS_AT_ONCE).try_collect().await
+}
+
+async fn purge_partitions(
+    service: &Service,
+    cx: &Context,
+    topic: Topic,
+    partitions: Vec<(u32, Option<Offset>)>,
+    deadline: Instant,
+) -> ServiceResult<Vec<ServiceResult<Offset>>> {
+    let service = service.clone();
+    let cx = cx.clone();
+    // Run in a separate task, so that the deletion is audited even if the client disconnects.
+    let task = tokio::spawn(async move {
+        let service = &service;
+        let topic = &topic;
+        let purges = partitions
+            .into_iter()
+            .map(|(partition, before)| async move {
+                purge_at_leader(service, topic.partition(partition)?, before, deadline).await
+            });
+        let results = concurrently(PARTITIONS_AT_ONCE, purges).await;
+        // Write one audit line for the partitions that were purged, and one for those that
+        // failed.
+        if results.iter().any(Result::is_ok) {
+            cx.audit(ACTION, topic.name.as_str(), None);
         }
-        if let Some((unit, meant)) =
-            time_meant(ms.into()).filter(|(unit, _)| *unit != Unit::Milliseconds)
-        {
-            let msg = format!(
-                "the time appears to be in {unit:?}, but it must be in milliseconds since 1970: use {meant}"
-            );
-            return Err(fault(msg.to_lowercase()));
+        let errors = results.iter().filter_map(|result| result.as_ref().err());
+        if let Some(error) = errors.max_by_key(|error| error.is_ambiguous()) {
+            cx.audit(ACTION, topic.name.as_str(), Some(error));
         }
-        let searches = futures::stream::iter(partitions).map(|partition| async move {
-            let found = self
-                .find_offset(topic, partition, Start::Timestamp(ms))
-                .await;
-            found.map(|offset| (partition, Some(offset)))
-        });
-        searches.buffered(PARTITIONS_AT_ONCE).try_collect().await
-    }
+        results
+    });
+    task.await.map_err(|_| unconfirmed())
+}
 
-    async fn purge_partitions(
-        &self,
-        cx: &Context,
-        topic: Topic,
-        partitions: Vec<(u32, Option<Offset>)>,
-        deadline: Instant,
-    ) -> ServiceResult<Vec<ServiceResult<Offset>>> {
-        let service = self.clone();
-        let cx = cx.clone();
-        // Run in a separate task, so that the deletion is audited even if the client disconnects.
-        let task = tokio::spawn(async move {
-            let service = &service;
-            let topic = &topic;
-            let purges = partitions
-                .into_iter()
-                .map(|(partition, before)| async move {
-                    service
-                        .purge_at_leader(topic.partition(partition)?, before, deadline)
-                        .await
-                });
-            let results = concurrently(PARTITIONS_AT_ONCE, purges).await;
-            // Write one audit line for the partitions that were purged, and one for those that
-            // failed.
-            if results.iter().any(Result::is_ok) {
-                cx.audit(ACTION, topic.name.as_str(), None);
-            }
-            let errors = results.iter().filter_map(|result| result.as_ref().err());
-            if let Some(error) = errors.max_by_key(|error| error.is_ambiguous()) {
-                cx.audit(ACTION, topic.name.as_str(), Some(error));
-            }
-            results
-        });
-        task.await.map_err(|_| unconfirmed())
-    }
+async fn allow_purge(service: &Service) -> ServiceResult<()> {
+    service
+        .require_level(Feature::Purge, "deleting records on request")
+        .await
+}
 
-    async fn allow_purge(&self) -> ServiceResult<()> {
-        self.require_level(Feature::Purge, "deleting records on request")
-            .await
-    }
+async fn purge_at_leader(
+    service: &Service,
+    partition: TopicPartition,
+    before: Option<Offset>,
+    deadline: Instant,
+) -> ServiceResult<Offset> {
+    let leader = service.leader_of(partition)?;
+    let timeout = deadline.saturating_duration_since(Instant::now());
+    let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+    let purge = Purge {
+        partition,
+        before,
+        timeout_ms,
+    };
+    service.ask_within(leader, purge, timeout + PEER_WAIT).await
+}
 
-    async fn purge_at_leader(
-        &self,
-        partition: TopicPartition,
-        before: Option<Offset>,
-        deadline: Instant,
-    ) -> ServiceResult<Offset> {
-        let leader = self.leader_of(partition)?;
-        let timeout = deadline.saturating_duration_since(Instant::now());
-        let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-        let purge = Purge {
-            partition,
-            before,
-            timeout_ms,
-        };
-        self.ask_within(leader, purge, timeout + PEER_WAIT).await
-    }
-
-    /// Instructs the brokers without a replica of the partition to drop its records from their
-    /// caches. These brokers do not learn the new log start, and would otherwise deliver deleted
-    /// records as jobs.
-    async fn drop_cached(&self, partition: TopicPartition) {
-        let Some(image) = self.broker.image() else {
-            return;
-        };
-        let Some(entry) = image.partition(partition) else {
-            return;
-        };
-        let others = image
-            .live_brokers()
-            .filter(|id| !entry.replicas.contains(id));
-        // Errors are ignored. If a broker does not respond, its cached records soon expire anyway.
-        self.survey(others.collect(), DropCached(partition)).await;
-    }
+/// Instructs the brokers without a replica of the partition to drop its records from their
+/// caches. These brokers do not learn the new log start, and would otherwise deliver deleted
+/// records as jobs.
+async fn drop_cached(service: &Service, partition: TopicPartition) {
+    let Some(image) = service.broker.image() else {
+        return;
+    };
+    let Some(entry) = image.partition(partition) else {
+        return;
+    };
+    let others = image
+        .live_brokers()
+        .filter(|id| !entry.replicas.contains(id));
+    // Errors are ignored. If a broker does not respond, its cached records soon expire anyway.
+    service
+        .survey(others.collect(), DropCached(partition))
+        .await;
 }
 
 fn only_compacted(topic: &Topic) -> ServiceError {
@@ -301,7 +300,7 @@ impl Operation for Purge {
             .await_as_leader(at, epoch, deadline, is_deleted)
             .await;
         let view = view.ok_or_else(|| unconfirmed().partition(at.partition))?;
-        service.drop_cached(at).await;
+        drop_cached(service, at).await;
         Ok(view.low_watermark)
     }
 }

@@ -1,9 +1,9 @@
 //! Computes a rebalance plan, and collects the partition sizes that it needs.
 
-use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, unavailable};
 use crate::service::router::Operation;
+use crate::service::{Service, monitoring};
 use pubsub_core::control::image::Image;
 use pubsub_core::control::rebalance::{self, Sizes};
 use pubsub_core::ids::{BrokerId, TopicPartition};
@@ -21,56 +21,60 @@ pub(in crate::service) const SIZES_MAX: usize = 20_000;
 /// seconds, and continues even if the client disconnects.
 static PLANS: Semaphore = Semaphore::const_new(1);
 
-impl Service {
-    /// Describes the rebalance that is running. If none is running, describes what a new rebalance
-    /// would do.
-    ///
-    /// # Errors
-    /// 401 or 403; 503 while this broker has no metadata.
-    pub(crate) async fn rebalance_plan(&self, cx: &Context) -> ServiceResult<RebalancePlan> {
-        let risks = self.monitor(cx)?.status().risks;
-        let image = self.image().await?;
-        let sizes = self.partition_sizes(&image).await;
-        let automatic = self.control.balance.is_automatic(&image);
-        let permit = PLANS
-            .acquire()
-            .await
-            .expect("the semaphore is never closed");
-        let report = tokio::task::spawn_blocking(move || {
-            let _permit = permit;
-            rebalance::report(&image, &sizes, &risks, automatic)
-        });
-        report
-            .await
-            .map_err(|_| unavailable("the plan could not be computed"))
-    }
+/// Describes the rebalance that is running. If none is running, describes what a new rebalance
+/// would do.
+///
+/// # Errors
+/// 401 or 403; 503 while this broker has no metadata.
+pub(crate) async fn rebalance_plan(
+    service: &Service,
+    cx: &Context,
+) -> ServiceResult<RebalancePlan> {
+    let risks = monitoring::monitor(service, cx)?.status().risks;
+    let image = service.image().await?;
+    let sizes = partition_sizes(service, &image).await;
+    let automatic = service.control.balance.is_automatic(&image);
+    let permit = PLANS
+        .acquire()
+        .await
+        .expect("the semaphore is never closed");
+    let report = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        rebalance::report(&image, &sizes, &risks, automatic)
+    });
+    report
+        .await
+        .map_err(|_| unavailable("the plan could not be computed"))
+}
 
-    /// Returns the size of each partition's largest replica. Brokers that do not respond are left
-    /// out.
-    pub(crate) async fn partition_sizes(&self, image: &Image) -> Sizes {
-        let reported = self.sizes_by_broker(image).await;
+/// Returns the size of each partition's largest replica. Brokers that do not respond are left
+/// out.
+pub(crate) async fn partition_sizes(service: &Service, image: &Image) -> Sizes {
+    let reported = sizes_by_broker(service, image).await;
 
-        let mut sizes = Sizes::new();
-        for (partition, bytes) in reported.into_values().flatten() {
-            let size = sizes.entry(partition).or_default();
-            *size = bytes.max(*size);
-        }
-        sizes
+    let mut sizes = Sizes::new();
+    for (partition, bytes) in reported.into_values().flatten() {
+        let size = sizes.entry(partition).or_default();
+        *size = bytes.max(*size);
     }
+    sizes
+}
 
-    /// Returns the replica sizes that each broker reports. Brokers that do not respond are left
-    /// out.
-    pub(in crate::service) async fn sizes_by_broker(
-        &self,
-        image: &Image,
-    ) -> BTreeMap<BrokerId, Sizes> {
-        let brokers = image.brokers.keys().copied();
-        let alive = brokers.filter(|id| *id == self.id || image.is_alive(*id));
-        let replies = self.survey(alive.collect(), ReplicaSizes).await.into_iter();
-        replies
-            .map(|(id, sizes)| (id, Sizes::from_iter(sizes)))
-            .collect()
-    }
+/// Returns the replica sizes that each broker reports. Brokers that do not respond are left
+/// out.
+pub(in crate::service) async fn sizes_by_broker(
+    service: &Service,
+    image: &Image,
+) -> BTreeMap<BrokerId, Sizes> {
+    let brokers = image.brokers.keys().copied();
+    let alive = brokers.filter(|id| *id == service.id || image.is_alive(*id));
+    let replies = service
+        .survey(alive.collect(), ReplicaSizes)
+        .await
+        .into_iter();
+    replies
+        .map(|(id, sizes)| (id, Sizes::from_iter(sizes)))
+        .collect()
 }
 
 impl Operation for ReplicaSizes {

@@ -7,7 +7,9 @@ use super::{
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, unavailable, unreadable};
+use crate::service::groups::patterns::allow_selectors;
 use crate::service::queue::redrive::too_many_ranges;
+use crate::service::read::offsets::end_of;
 use crate::service::router::Operation;
 use pubsub_core::backup::{Progress, ProgressPage};
 use pubsub_core::feature::Feature;
@@ -154,11 +156,11 @@ pub(crate) async fn import(
             .await?;
     }
     if !progress.selectors.is_empty() {
-        service.allow_selectors().await?;
+        allow_selectors(service).await?;
     }
     let partition = topic.partition(progress.partition)?;
     let fits = |end: u64| progress.clone().before(end) == progress;
-    let end = service.end_of(&topic, partition, fits).await?;
+    let end = end_of(service, &topic, partition, fits).await?;
     if !fits(end) {
         let detail = format!(
             "the consumer offsets to import are past the end of partition {} of topic {name}, which ends at \

@@ -8,6 +8,7 @@ use crate::service::context::Context;
 use crate::service::error::{ServiceResult, append as append_error, internal, unreadable};
 use crate::service::limits::memory::Lease;
 use crate::service::read::fetch::export::{ExportPage, read_around, read_here};
+use crate::service::read::fetch::reserve_read;
 use crate::service::router::Operation;
 use crate::service::router::reply::Reply;
 use bytes::Bytes;
@@ -39,9 +40,7 @@ pub(crate) async fn export(
         .quotas
         .admit_read(cx, std::slice::from_ref(&topic), Instant::now())
         .await?;
-    let (lease, bytes_max) = service
-        .reserve_read(cx, &[partition], POLL_BYTES_MAX)
-        .await?;
+    let (lease, bytes_max) = reserve_read(service, cx, &[partition], POLL_BYTES_MAX).await?;
 
     let request = ExportRecords(partition, from, bytes_max);
     let page = match service.ask_leader(partition, request).await {

@@ -16,61 +16,60 @@ use pubsub_core::selector::Selector;
 use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::work::SelectorStatus;
 
-impl Service {
-    /// Returns the topics that matched when `reader` first used `selector`, with their numbers of
-    /// partitions at that time. If this is the first time, stores `topics` as those. The caller
-    /// must have authorized the use of the group.
-    ///
-    /// An anonymous reader has no identity to store them under, so for it this is always the first
-    /// time.
-    ///
-    /// # Errors
-    /// 409 if the reader has too many selectors, and `UNSUPPORTED` during an upgrade.
-    pub(crate) async fn first_matches(
-        &self,
-        cx: &Context,
-        reader: &Reader,
-        selector: &Selector,
-        topics: &[Topic],
-    ) -> ServiceResult<Matches> {
-        let now: Matches = topics.iter().map(|it| (it.id, it.partitions())).collect();
-        if *reader == Reader::Anonymous {
-            return Ok(now);
-        }
-        self.allow_selectors().await?;
-
-        let scoped = cx.own_consumer(reader)?;
-        let reader = scoped.map_or_else(|| reader.clone(), Reader::Consumer);
-        let ask = |operation| {
-            let request = requests::selector(reader.clone(), selector.clone(), operation);
-            self.group(request, coordinator_deadline())
-        };
-        let mut outcome = ask(Operation::FirstMatches(now.clone())).await?;
-
-        if outcome == SelectorReply::TooManySelectors
-            && reader.group().is_some()
-            && let Some(identity) = cx.principal.identity()
-            && self
-                .await_level(Feature::ReservedSelectors, coordinator_deadline())
-                .await
-        {
-            let reserved = Operation::ReservedFirstMatches {
-                principal: identity.to_string(),
-                matches: now,
-            };
-            outcome = ask(reserved).await?;
-        }
-        match outcome {
-            SelectorReply::FirstMatches(first) => Ok(first),
-            other => Err(refusal(&other)),
-        }
+/// Returns the topics that matched when `reader` first used `selector`, with their numbers of
+/// partitions at that time. If this is the first time, stores `topics` as those. The caller
+/// must have authorized the use of the group.
+///
+/// An anonymous reader has no identity to store them under, so for it this is always the first
+/// time.
+///
+/// # Errors
+/// 409 if the reader has too many selectors, and `UNSUPPORTED` during an upgrade.
+pub(crate) async fn first_matches(
+    service: &Service,
+    cx: &Context,
+    reader: &Reader,
+    selector: &Selector,
+    topics: &[Topic],
+) -> ServiceResult<Matches> {
+    let now: Matches = topics.iter().map(|it| (it.id, it.partitions())).collect();
+    if *reader == Reader::Anonymous {
+        return Ok(now);
     }
+    allow_selectors(service).await?;
 
-    /// Checks that every broker that can be the coordinator knows selectors.
-    pub(in crate::service) async fn allow_selectors(&self) -> ServiceResult<()> {
-        self.require_level(Feature::Selectors, "topic patterns and lists of topics")
+    let scoped = cx.own_consumer(reader)?;
+    let reader = scoped.map_or_else(|| reader.clone(), Reader::Consumer);
+    let ask = |operation| {
+        let request = requests::selector(reader.clone(), selector.clone(), operation);
+        service.group(request, coordinator_deadline())
+    };
+    let mut outcome = ask(Operation::FirstMatches(now.clone())).await?;
+
+    if outcome == SelectorReply::TooManySelectors
+        && reader.group().is_some()
+        && let Some(identity) = cx.principal.identity()
+        && service
+            .await_level(Feature::ReservedSelectors, coordinator_deadline())
             .await
+    {
+        let reserved = Operation::ReservedFirstMatches {
+            principal: identity.to_string(),
+            matches: now,
+        };
+        outcome = ask(reserved).await?;
     }
+    match outcome {
+        SelectorReply::FirstMatches(first) => Ok(first),
+        other => Err(refusal(&other)),
+    }
+}
+
+/// Checks that every broker that can be the coordinator knows selectors.
+pub(in crate::service) async fn allow_selectors(service: &Service) -> ServiceResult<()> {
+    service
+        .require_level(Feature::Selectors, "topic patterns and lists of topics")
+        .await
 }
 
 /// Returns the error for an outcome other than the one that means success.

@@ -4,7 +4,7 @@ use super::behind;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, group as group_error, past_the_end};
-use crate::service::read::offsets::parse_start;
+use crate::service::read::offsets::{end_of, find_offset, parse_start};
 use crate::service::topics::Topic;
 use futures::future::join_all;
 use pubsub_core::group::{GroupDescription, GroupError, requests};
@@ -155,10 +155,10 @@ async fn next_offset(
     (topic, tp): (&Topic, TopicPartition),
     start: Start,
 ) -> ServiceResult<Offset> {
-    let next = service.find_offset(topic, tp.partition, start).await?;
+    let next = find_offset(service, topic, tp.partition, start).await?;
     debug_assert_eq!(behind(last_finished(next)), next);
     if let Start::Offset(offset) = start {
-        let end = service.end_of(topic, tp, |end| offset <= end).await?;
+        let end = end_of(service, topic, tp, |end| offset <= end).await?;
         if offset > end {
             let name = &topic.name;
             let detail = format!(
@@ -170,9 +170,7 @@ async fn next_offset(
         }
 
         // A work queue would count the deleted records before the log start as expired jobs.
-        let log_start = service
-            .find_offset(topic, tp.partition, Start::Earliest)
-            .await?;
+        let log_start = find_offset(service, topic, tp.partition, Start::Earliest).await?;
         return Ok(offset.max(log_start));
     }
     Ok(next)

@@ -17,56 +17,57 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of concurrent requests to coordinators.
 const REQUESTS_MAX: usize = 32;
 
-impl Service {
-    /// Returns the committed offsets of those groups that exist and whose coordinators respond. A
-    /// coordinator responds only after it has confirmed that it is still the coordinator.
-    pub(crate) async fn confirmed_offsets(&self, groups: BTreeSet<GroupId>) -> ConfirmedOffsets {
-        let lookups: Vec<_> = groups
-            .into_iter()
-            .map(|group| describe(self.clone(), group))
-            .collect();
-        let mut responses = futures::stream::iter(lookups).buffer_unordered(REQUESTS_MAX);
+/// Returns the committed offsets of those groups that exist and whose coordinators respond. A
+/// coordinator responds only after it has confirmed that it is still the coordinator.
+pub(crate) async fn confirmed_offsets(
+    service: &Service,
+    groups: BTreeSet<GroupId>,
+) -> ConfirmedOffsets {
+    let lookups: Vec<_> = groups
+        .into_iter()
+        .map(|group| describe(service.clone(), group))
+        .collect();
+    let mut responses = futures::stream::iter(lookups).buffer_unordered(REQUESTS_MAX);
 
-        let mut confirmed = ConfirmedOffsets::default();
-        while let Some((group, response)) = responses.next().await {
-            match response {
-                Ok(description) => confirmed.insert(group, &description),
-                Err(error) => tracing::debug!(%group, %error, "retention is waiting for a group"),
-            }
+    let mut confirmed = ConfirmedOffsets::default();
+    while let Some((group, response)) = responses.next().await {
+        match response {
+            Ok(description) => confirmed.insert(group, &description),
+            Err(error) => tracing::debug!(%group, %error, "retention is waiting for a group"),
         }
-        confirmed
     }
+    confirmed
+}
 
-    /// Returns warnings about a topic's `retention_groups`. Groups that the caller may not see are
-    /// left out.
-    pub(crate) async fn retention_warnings(
-        &self,
-        cx: &Context,
-        topic: &TopicDescription,
-    ) -> Vec<String> {
-        let mut groups = topic.config.retention_groups();
-        if groups.is_empty() {
-            return Vec::new();
-        }
-        groups.retain(|group| cx.lists_group(group.as_str()));
-
-        let confirmed = self.confirmed_offsets(groups.clone()).await;
-        let partitions = u32::try_from(topic.partition_count).unwrap_or(u32::MAX);
-        let mut warnings: Vec<String> = groups
-            .iter()
-            .filter_map(|group| confirmed.warning(group, topic.id, partitions))
-            .collect();
-
-        if topic.config.retention_ms.is_some() {
-            warnings.push("retention_ms has no effect while retention_groups is set".to_owned());
-        }
-        if topic.config.retention_bytes.is_some() {
-            let warning = "retention_bytes also deletes records that the retention groups have \
-                not finished";
-            warnings.push(warning.to_owned());
-        }
-        warnings
+/// Returns warnings about a topic's `retention_groups`. Groups that the caller may not see are
+/// left out.
+pub(crate) async fn retention_warnings(
+    service: &Service,
+    cx: &Context,
+    topic: &TopicDescription,
+) -> Vec<String> {
+    let mut groups = topic.config.retention_groups();
+    if groups.is_empty() {
+        return Vec::new();
     }
+    groups.retain(|group| cx.lists_group(group.as_str()));
+
+    let confirmed = confirmed_offsets(service, groups.clone()).await;
+    let partitions = u32::try_from(topic.partition_count).unwrap_or(u32::MAX);
+    let mut warnings: Vec<String> = groups
+        .iter()
+        .filter_map(|group| confirmed.warning(group, topic.id, partitions))
+        .collect();
+
+    if topic.config.retention_ms.is_some() {
+        warnings.push("retention_ms has no effect while retention_groups is set".to_owned());
+    }
+    if topic.config.retention_bytes.is_some() {
+        let warning = "retention_bytes also deletes records that the retention groups have \
+            not finished";
+        warnings.push(warning.to_owned());
+    }
+    warnings
 }
 
 async fn describe(service: Service, group: GroupId) -> (GroupId, ServiceResult<GroupDescription>) {

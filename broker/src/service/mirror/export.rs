@@ -6,6 +6,7 @@ use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, internal, topic_not_found, unavailable};
 use crate::service::limits::memory::Lease;
 use crate::service::read::fetch::export::{ExportPage, read_around, read_here};
+use crate::service::read::fetch::{await_stable, reserve_read};
 use crate::service::router::Operation;
 use crate::service::router::reply::{Reply, WithBatches};
 use crate::service::topics::Topic;
@@ -102,7 +103,7 @@ async fn await_any_leader(
     let wait = deadline.saturating_duration_since(Instant::now());
     let mut waits = FuturesUnordered::new();
     for (leader, partitions) in by_leader {
-        waits.push(service.await_stable(leader, partitions, wait));
+        waits.push(await_stable(service, leader, partitions, wait));
     }
     waits.next().await;
     Ok(())
@@ -148,7 +149,7 @@ async fn read_once(
         .collect();
     let (lease, mut bytes_left) = match request.bytes_max.min(quota_bytes).min(POLL_BYTES_MAX) {
         0 => Default::default(),
-        wanted => service.reserve_read(cx, &partitions, wanted).await?,
+        wanted => reserve_read(service, cx, &partitions, wanted).await?,
     };
 
     for (leader, wanted) in by_leader {

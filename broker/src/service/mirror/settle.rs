@@ -2,6 +2,7 @@
 
 use super::{PEER_WAIT, admit_change};
 use crate::service::Service;
+use crate::service::admin::known_here;
 use crate::service::context::Context;
 use crate::service::delayed::leader::settle_delayed;
 use crate::service::error::{ServiceError, ServiceResult, topic_not_found, unavailable};
@@ -28,7 +29,7 @@ pub(crate) async fn settle(
     request: Settle,
 ) -> ServiceResult<Settled> {
     admit_change(service, cx, request.topics.len()).await?;
-    let image = service.known_here(request.at.unwrap_or_default()).await?;
+    let image = known_here(service, request.at.unwrap_or_default()).await?;
 
     let mut stamp = 0_u64;
     let mut topics = Vec::new();
@@ -85,7 +86,7 @@ impl Operation for request::Settle {
 
     async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
         let Self(at, topics) = self;
-        let image = service.known_here(at).await?;
+        let image = known_here(service, at).await?;
         let led = terms(&image, Some(service.id));
 
         // The tasks of the coordinators and of the replicas apply a new image before their next

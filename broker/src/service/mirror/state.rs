@@ -3,6 +3,7 @@
 use super::{COMMIT_WAIT, ITEMS_AT_ONCE, admit_change, invalid};
 use crate::service::Service;
 use crate::service::context::Context;
+use crate::service::delayed::discard_delayed;
 use crate::service::error::ServiceResult;
 use crate::service::queue::settings;
 use crate::service::topics::Topic;
@@ -140,9 +141,7 @@ async fn remove_delayed(
     let (delays, _) = service.delay_topic(Instant::now() + COMMIT_WAIT).await?;
     for (partition, offsets) in by_partition {
         let source = delays.partition(partition)?;
-        service
-            .discard_delayed(source, (topic.id, generation), offsets)
-            .await?;
+        discard_delayed(service, source, (topic.id, generation), offsets).await?;
     }
     Ok(())
 }

@@ -64,70 +64,69 @@ impl From<LoginError> for ServiceError {
     }
 }
 
-impl Service {
-    /// Returns the names of the providers at which a user can log in.
-    pub(crate) fn login_providers(&self) -> Vec<String> {
-        self.access()
-            .login_providers()
-            .into_iter()
-            .map(|provider| provider.name)
-            .collect()
-    }
+/// Returns the names of the providers at which a user can log in.
+pub(crate) fn login_providers(service: &Service) -> Vec<String> {
+    service
+        .access()
+        .login_providers()
+        .into_iter()
+        .map(|provider| provider.name)
+        .collect()
+}
 
-    fn login_provider(&self, name: &str) -> ServiceResult<LoginProvider> {
-        let found = self
-            .access()
-            .login_providers()
-            .into_iter()
-            .find(|provider| provider.name == name);
-        found.ok_or_else(|| {
-            unavailable("this broker has no such login provider, or has not reached it yet")
-        })
-    }
+fn login_provider(service: &Service, name: &str) -> ServiceResult<LoginProvider> {
+    let found = service
+        .access()
+        .login_providers()
+        .into_iter()
+        .find(|provider| provider.name == name);
+    found.ok_or_else(|| {
+        unavailable("this broker has no such login provider, or has not reached it yet")
+    })
+}
 
-    /// Starts a login. Returns the provider's URL to send the browser to, and the encoded login
-    /// attempt, which the browser must present to finish the login.
-    pub(crate) fn start_login(
-        &self,
-        provider: &str,
-        redirect_uri: &str,
-        prompt: bool,
-    ) -> ServiceResult<(String, String)> {
-        let provider = self.login_provider(provider)?;
-        let attempt = Attempt::new(&provider.name, redirect_uri)?;
-        Ok((
-            attempt.authorization_url(&provider, prompt)?.into(),
-            attempt.encode(),
-        ))
-    }
+/// Starts a login. Returns the provider's URL to send the browser to, and the encoded login
+/// attempt, which the browser must present to finish the login.
+pub(crate) fn start_login(
+    service: &Service,
+    provider: &str,
+    redirect_uri: &str,
+    prompt: bool,
+) -> ServiceResult<(String, String)> {
+    let provider = login_provider(service, provider)?;
+    let attempt = Attempt::new(&provider.name, redirect_uri)?;
+    Ok((
+        attempt.authorization_url(&provider, prompt)?.into(),
+        attempt.encode(),
+    ))
+}
 
-    /// Completes a login, and returns the context of the user.
-    ///
-    /// # Errors
-    /// 401 if the provider rejects the login, or its response is not valid for the attempt. 503 if
-    /// the provider is not available.
-    pub(crate) async fn finish_login(
-        &self,
-        cx: &Context,
-        attempt: Option<&str>,
-        callback: &Callback<'_>,
-    ) -> ServiceResult<Context> {
-        let missing = "this browser has not started a login, or it took too long; sign in again";
-        let attempt = attempt
-            .and_then(Attempt::decode)
-            .ok_or_else(|| Denied::Unknown(missing.to_owned()))?;
-        let provider = self.login_provider(&attempt.provider)?;
-        let token = attempt.redeem(&provider, callback).await?;
-        let principal = self
-            .access()
-            .who_logged_in(&provider.name, &token, cx.via)
-            .await;
-        // Fail if the token is not valid. `is_authenticated` is not used here, because it accepts
-        // invalid tokens when authentication is in `warn` mode, where rejections are only logged.
-        principal.rights().transpose()?;
-        Ok(Context {
-            principal,
-            ..cx.clone()
-        })
-    }
+/// Completes a login, and returns the context of the user.
+///
+/// # Errors
+/// 401 if the provider rejects the login, or its response is not valid for the attempt. 503 if
+/// the provider is not available.
+pub(crate) async fn finish_login(
+    service: &Service,
+    cx: &Context,
+    attempt: Option<&str>,
+    callback: &Callback<'_>,
+) -> ServiceResult<Context> {
+    let missing = "this browser has not started a login, or it took too long; sign in again";
+    let attempt = attempt
+        .and_then(Attempt::decode)
+        .ok_or_else(|| Denied::Unknown(missing.to_owned()))?;
+    let provider = login_provider(service, &attempt.provider)?;
+    let token = attempt.redeem(&provider, callback).await?;
+    let principal = service
+        .access()
+        .who_logged_in(&provider.name, &token, cx.via)
+        .await;
+    // Fail if the token is not valid. `is_authenticated` is not used here, because it accepts
+    // invalid tokens when authentication is in `warn` mode, where rejections are only logged.
+    principal.rights().transpose()?;
+    Ok(Context {
+        principal,
+        ..cx.clone()
+    })
 }

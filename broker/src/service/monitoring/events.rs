@@ -16,33 +16,31 @@ pub(crate) enum GoOn {
     Unknown,
 }
 
-impl Service {
-    /// Returns the id of one of this broker's events.
-    pub(crate) fn event_id(&self, number: u64) -> String {
-        let volume = self.events.volume().0.simple().to_string();
-        format!("{}-{}-{number}", self.id, &volume[..8])
-    }
+/// Returns the id of one of this broker's events.
+pub(crate) fn event_id(service: &Service, number: u64) -> String {
+    let volume = service.events.volume().0.simple().to_string();
+    format!("{}-{}-{number}", service.id, &volume[..8])
+}
 
-    /// Converts an event id into a position in this broker's event log. The position is unknown if
-    /// the id was issued by another broker or for another volume. The id `0` is the position before
-    /// the first event.
-    pub(crate) fn event_place(&self, id: &str) -> GoOn {
-        let number = id
-            .rsplit_once('-')
-            .and_then(|(_, number)| number.parse().ok());
-        match number {
-            _ if id == "0" => GoOn::Behind(0),
-            Some(number) if id == self.event_id(number) => GoOn::Behind(number),
-            _ => GoOn::Unknown,
-        }
+/// Converts an event id into a position in this broker's event log. The position is unknown if
+/// the id was issued by another broker or for another volume. The id `0` is the position before
+/// the first event.
+pub(crate) fn event_place(service: &Service, id: &str) -> GoOn {
+    let number = id
+        .rsplit_once('-')
+        .and_then(|(_, number)| number.parse().ok());
+    match number {
+        _ if id == "0" => GoOn::Behind(0),
+        Some(number) if id == event_id(service, number) => GoOn::Behind(number),
+        _ => GoOn::Unknown,
     }
+}
 
-    fn event(&self, stored: StoredEvent) -> ClusterEvent {
-        let mut fields = serde_json::to_value(stored.event).expect("an event is plain data");
-        fields["id"] = self.event_id(stored.id).into();
-        fields["at_ms"] = stored.at_ms.into();
-        serde_json::from_value(fields).expect("an event has a kind, and fields of known types")
-    }
+fn event(service: &Service, stored: StoredEvent) -> ClusterEvent {
+    let mut fields = serde_json::to_value(stored.event).expect("an event is plain data");
+    fields["id"] = event_id(service, stored.id).into();
+    fields["at_ms"] = stored.at_ms.into();
+    serde_json::from_value(fields).expect("an event has a kind, and fields of known types")
 }
 
 /// Returns whether a reader cannot resume after event number `after`. That is the case if the
@@ -52,53 +50,51 @@ fn missed(page: &EventPage, after: u64) -> bool {
     after != 0 && (after > page.newest || after + 1 < page.oldest)
 }
 
-impl Service {
-    /// Returns the events after `from`, or the newest events if `from` is `None`. Also returns the
-    /// position from which to continue.
-    ///
-    /// If the reader has missed events, the returned list is empty and its `reset` flag is set. The
-    /// returned position is then just after the newest event.
-    ///
-    /// # Errors
-    /// 401 or 403; 500 if the events cannot be read.
-    pub(crate) async fn events(
-        &self,
-        cx: &Context,
-        from: Option<GoOn>,
-        limit: u32,
-    ) -> ServiceResult<(EventList, GoOn)> {
-        cx.may_monitor()?;
-        let log = &self.events;
-        let page = match from {
-            Some(GoOn::Behind(number)) => log.after(number, limit).await,
-            Some(GoOn::Unknown) => log.newest(0).await,
-            None => log.newest(limit).await,
-        };
-        let mut page = page.map_err(|error| internal("read its events", &error))?;
-        let reset = match from {
-            Some(GoOn::Behind(number)) => missed(&page, number),
-            Some(GoOn::Unknown) => true,
-            None => false,
-        };
-        if reset {
-            page.events = Vec::new();
-            page.end = page.newest;
-        }
-        let events = page
-            .events
-            .into_iter()
-            .map(|stored| self.event(stored))
-            .collect();
-        Ok((
-            EventList {
-                broker_id: self.id,
-                events,
-                last_id: self.event_id(page.end),
-                reset,
-            },
-            GoOn::Behind(page.end),
-        ))
+/// Returns the events after `from`, or the newest events if `from` is `None`. Also returns the
+/// position from which to continue.
+///
+/// If the reader has missed events, the returned list is empty and its `reset` flag is set. The
+/// returned position is then just after the newest event.
+///
+/// # Errors
+/// 401 or 403; 500 if the events cannot be read.
+pub(crate) async fn events(
+    service: &Service,
+    cx: &Context,
+    from: Option<GoOn>,
+    limit: u32,
+) -> ServiceResult<(EventList, GoOn)> {
+    cx.may_monitor()?;
+    let log = &service.events;
+    let page = match from {
+        Some(GoOn::Behind(number)) => log.after(number, limit).await,
+        Some(GoOn::Unknown) => log.newest(0).await,
+        None => log.newest(limit).await,
+    };
+    let mut page = page.map_err(|error| internal("read its events", &error))?;
+    let reset = match from {
+        Some(GoOn::Behind(number)) => missed(&page, number),
+        Some(GoOn::Unknown) => true,
+        None => false,
+    };
+    if reset {
+        page.events = Vec::new();
+        page.end = page.newest;
     }
+    let events = page
+        .events
+        .into_iter()
+        .map(|stored| event(service, stored))
+        .collect();
+    Ok((
+        EventList {
+            broker_id: service.id,
+            events,
+            last_id: event_id(service, page.end),
+            reset,
+        },
+        GoOn::Behind(page.end),
+    ))
 }
 
 #[cfg(test)]

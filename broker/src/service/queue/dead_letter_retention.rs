@@ -1,12 +1,12 @@
 //! The queue setting `dead_letter_retention_ms`. It changes the dead-letter topic, and is not stored
 //! with the queue, so the topic's `retention_ms` remains the only source of truth.
 
-use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::groups::coordinator::coordinator_deadline;
 use crate::service::queue::dead_letters::dead_letter_topic;
 use crate::service::topics::Topic;
+use crate::service::{Service, admin};
 use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::feature::Feature;
 use pubsub_core::group::work::DeadLetters;
@@ -84,7 +84,7 @@ impl RetentionChange {
         let change = Change::topic(self.topic, None, alter);
 
         // The queue's other settings have changed by now.
-        let changed = service.change(cx, change, coordinator_deadline()).await;
+        let changed = admin::change(service, cx, change, coordinator_deadline()).await;
         changed.map(drop).map_err(ServiceError::perhaps_done)
     }
 }

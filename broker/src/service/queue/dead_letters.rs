@@ -1,6 +1,7 @@
 //! Determines the dead-letter topic of a queue, and whether it can be written.
 
 use crate::service::Service;
+use crate::service::admin::create_topic;
 use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::topics::Topic;
@@ -109,9 +110,7 @@ pub(crate) async fn dead_letter_topic(
                         .max_record_bytes
                         .filter(|_| config.allows_large_records()),
                 );
-            service
-                .create_topic(&SYSTEM, request, Instant::now() + TIMEOUT)
-                .await?;
+            create_topic(service, &SYSTEM, request, Instant::now() + TIMEOUT).await?;
             service.topic(&SYSTEM, &name).await
         }
         found => found,

@@ -7,6 +7,7 @@ use crate::service::error::{ServiceError, ServiceResult, past_the_end};
 use crate::service::groups::coordinator::{audited, coordinator_deadline};
 use crate::service::limits::memory::Lease;
 use crate::service::read::fetch::{Cursor, Reading, nobody};
+use crate::service::read::offsets::{end_of, find_offset};
 use crate::service::read::page::Page;
 use crate::service::topics::Topic;
 use futures::future::try_join_all;
@@ -154,7 +155,7 @@ async fn require_published(
     // `end` may come from a follower that does not know of the newest commit.
     let at = topic.partition(job.partition)?;
     let includes_job = |end| job.offset < end;
-    if includes_job(service.end_of(topic, at, includes_job).await?) {
+    if includes_job(end_of(service, topic, at, includes_job).await?) {
         return Err(nobody(job.partition));
     }
 
@@ -270,7 +271,7 @@ async fn check_offsets(service: &Service, topic: &Topic, jobs: &[JobId]) -> Serv
 
     let ends: Vec<_> = newest
         .keys()
-        .map(|partition| service.find_offset(topic, *partition, Start::Latest))
+        .map(|partition| find_offset(service, topic, *partition, Start::Latest))
         .collect();
     let ends = try_join_all(ends).await?;
     for (job, end) in newest.into_values().zip(ends) {

@@ -6,8 +6,9 @@ use super::{
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
-use crate::service::groups::patterns::refusal;
+use crate::service::groups::patterns::{allow_selectors, refusal};
 use crate::service::limits::memory::Lease;
+use crate::service::read::selection::{await_image_after, select_topics};
 use crate::service::topics::Topic;
 use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::group::selectors::{
@@ -77,7 +78,7 @@ pub(super) async fn take(
         deadline: Instant::now() + wait,
     };
     let resolved = taking.resolve().await?;
-    service.allow_selectors().await?;
+    allow_selectors(service).await?;
     service
         .quotas
         .admit_read(cx, &resolved.topics, taking.deadline)
@@ -97,7 +98,7 @@ pub(super) async fn queue_topics(
     cx: &Context,
     selector: &Selector,
 ) -> ServiceResult<(Vec<Topic>, u64)> {
-    let selection = service.select_topics(cx, selector).await?;
+    let selection = select_topics(service, cx, selector).await?;
     if let Some(internal) = selection.topics.iter().find(|it| it.name.is_internal()) {
         service.user_topic(cx, internal.name.as_str()).await?;
     }
@@ -178,9 +179,7 @@ impl TakingAny {
                 SelectorReply::NeedsCandidates => continue,
                 SelectorReply::NewTopic => {
                     let until = Instant::now() + METADATA_WAIT;
-                    self.service
-                        .await_image_after(resolved.version, until)
-                        .await;
+                    await_image_after(&self.service, resolved.version, until).await;
                     continue;
                 }
                 other => return Err(refusal(&other)),

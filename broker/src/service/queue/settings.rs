@@ -9,6 +9,7 @@ use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, invalid_name};
 use crate::service::groups::coordinator::coordinator_deadline;
 use crate::service::queue::dead_letters::{principal_to_store, work_status};
+use crate::service::read::offsets::find_offset;
 use crate::service::topics::Topic;
 use futures::future::try_join_all;
 use pubsub_core::feature::Feature;
@@ -88,7 +89,7 @@ pub(crate) async fn configure(
 /// Returns the end offset of each partition.
 pub(super) async fn ends_of(service: &Service, topic: &Topic) -> ServiceResult<Vec<Offset>> {
     let ends = (0..topic.partitions())
-        .map(|partition| service.find_offset(topic, partition, Start::Latest));
+        .map(|partition| find_offset(service, topic, partition, Start::Latest));
     try_join_all(ends).await
 }
 

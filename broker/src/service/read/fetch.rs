@@ -8,7 +8,7 @@ pub(crate) mod originals;
 mod replica;
 pub(crate) mod rotation;
 pub(crate) mod session_pool;
-mod zones;
+pub(crate) mod zones;
 
 use crate::peer::link::LinkError;
 use crate::peer::patience::while_responsible;
@@ -240,7 +240,8 @@ impl<'a> Reading<'a> {
         let service = self.service;
         let me = service.id;
         let is_corrupt_here = || service.store.corruption().affects(cursor.at);
-        let is_readable_here = || service.has_readable(cursor.at, cursor.from, self.isolation);
+        let is_readable_here =
+            || replica::has_readable(service, cursor.at, cursor.from, self.isolation);
 
         if self.exact && is_corrupt_here() && is_readable_here() {
             // The local replica is corrupt, so allow other replicas to serve the read. Returning an
@@ -261,112 +262,118 @@ impl<'a> Reading<'a> {
     }
 }
 
-impl Service {
-    /// Returns the memory to reserve for a read of these partitions, which is the largest batch
-    /// size that their topics allow.
-    pub(crate) fn read_bytes(&self, partitions: impl IntoIterator<Item = TopicPartition>) -> usize {
-        let Some(image) = self.broker.image() else {
-            return READ_BYTES;
+/// Returns the memory to reserve for a read of these partitions, which is the largest batch
+/// size that their topics allow.
+pub(crate) fn read_bytes(
+    service: &Service,
+    partitions: impl IntoIterator<Item = TopicPartition>,
+) -> usize {
+    let Some(image) = service.broker.image() else {
+        return READ_BYTES;
+    };
+
+    let topics = partitions
+        .into_iter()
+        .filter_map(|at| image.topics.get(&at.topic));
+    topics
+        .map(|topic| topic.config.batch_bytes_max())
+        .fold(READ_BYTES, usize::max)
+}
+
+/// Reserves memory for reading about `wanted` bytes of these partitions. Returns how many bytes
+/// the read may return, or 503.
+pub(in crate::service) async fn reserve_read(
+    service: &Service,
+    cx: &Context,
+    partitions: &[TopicPartition],
+    wanted: usize,
+) -> ServiceResult<(Lease, usize)> {
+    let batch_bytes = read_bytes(service, partitions.iter().copied());
+    let connection = cx.connection.as_ref();
+    let reserved = service
+        .memory
+        .reserve(connection, batch_bytes, wanted, Instant::now());
+    reserved.await.ok_or_else(no_memory)
+}
+
+/// Waits until the last stable offset of a partition at `leader` exceeds its `from`. May return
+/// before that and before `wait` has passed, for example if the leader changes or fails.
+///
+/// # Cancel safety
+/// This function is cancel safe, because it changes nothing.
+pub(in crate::service) async fn await_stable(
+    service: &Service,
+    leader: BrokerId,
+    partitions: Vec<FetchPartition>,
+    wait: Duration,
+) {
+    // Round up, so that the caller's deadline has passed when the response arrives.
+    let wait_ms = wait.min(rotation::SLICE).as_micros().div_ceil(1_000);
+    let fetch = Fetch {
+        partitions,
+        records_max: 0,
+        bytes_max: 0,
+        wait_ms: u64::try_from(wait_ms).unwrap_or(u64::MAX),
+        newest: false,
+        exact: true,
+        isolation: Isolation::ReadCommitted,
+        waits_at_follower: false,
+    };
+    fetch_at(service, leader, fetch, Patience::default()).await;
+}
+
+/// Reads from the replicas on the broker `replica`.
+async fn fetch_at(
+    service: &Service,
+    replica: BrokerId,
+    fetch: Fetch,
+    patience: Patience,
+) -> Fetched {
+    let timeout = fetch_timeout(service, &fetch, patience.has_responded);
+    let wanted = fetch.partitions.iter();
+    let partitions: Vec<_> = wanted.map(|wanted| wanted.partition).collect();
+    let send = |timeout| service.ask_within(replica, fetch, timeout);
+
+    let response = if patience.is_last_replica && replica != service.id {
+        let is_in_sync = |image: &Image| {
+            let mut entries = partitions.iter().filter_map(|at| image.partition(*at));
+            image.is_alive(replica) && entries.any(|entry| entry.isr.contains(&replica))
         };
+        let response = while_responsible(service.broker.images(), is_in_sync, timeout, send).await;
+        response.unwrap_or_else(|| Err(unanswered_read(replica, LinkError::NoAnswer)))
+    } else {
+        send(timeout).await
+    };
 
-        let topics = partitions
-            .into_iter()
-            .filter_map(|at| image.topics.get(&at.topic));
-        topics
-            .map(|topic| topic.config.batch_bytes_max())
-            .fold(READ_BYTES, usize::max)
-    }
+    let decoded = response.and_then(|reply| {
+        split_pages(replica, &partitions, reply)
+            .ok_or_else(|| unavailable(format!("broker {replica} returned a malformed page")))
+    });
 
-    /// Reserves memory for reading about `wanted` bytes of these partitions. Returns how many bytes
-    /// the read may return, or 503.
-    pub(in crate::service) async fn reserve_read(
-        &self,
-        cx: &Context,
-        partitions: &[TopicPartition],
-        wanted: usize,
-    ) -> ServiceResult<(Lease, usize)> {
-        let batch_bytes = self.read_bytes(partitions.iter().copied());
-        let connection = cx.connection.as_ref();
-        let reserved = self
-            .memory
-            .reserve(connection, batch_bytes, wanted, Instant::now());
-        reserved.await.ok_or_else(no_memory)
-    }
+    // If the whole request failed, report the error for each of its partitions, so that each
+    // partition can be retried on another replica.
+    decoded.unwrap_or_else(|error| {
+        let indices = 0..partitions.len();
+        indices.map(|index| (index, Err(error.clone()))).collect()
+    })
+}
 
-    /// Waits until the last stable offset of a partition at `leader` exceeds its `from`. May return
-    /// before that and before `wait` has passed, for example if the leader changes or fails.
-    ///
-    /// # Cancel safety
-    /// This method is cancel safe, because it changes nothing.
-    pub(in crate::service) async fn await_stable(
-        &self,
-        leader: BrokerId,
-        partitions: Vec<FetchPartition>,
-        wait: Duration,
-    ) {
-        // Round up, so that the caller's deadline has passed when the response arrives.
-        let wait_ms = wait.min(rotation::SLICE).as_micros().div_ceil(1_000);
-        let fetch = Fetch {
-            partitions,
-            records_max: 0,
-            bytes_max: 0,
-            wait_ms: u64::try_from(wait_ms).unwrap_or(u64::MAX),
-            newest: false,
-            exact: true,
-            isolation: Isolation::ReadCommitted,
-            waits_at_follower: false,
-        };
-        self.fetch_at(leader, fetch, Patience::default()).await;
-    }
+/// Returns how long another broker may take to respond to a fetch.
+fn fetch_timeout(service: &Service, fetch: &Fetch, has_responded: bool) -> Duration {
+    let reads_records = fetch.bytes_max > 0;
+    let grace = if has_responded && reads_records {
+        TRANSFER_GRACE
+    } else {
+        NETWORK_GRACE
+    };
 
-    /// Reads from the replicas on the broker `replica`.
-    async fn fetch_at(&self, replica: BrokerId, fetch: Fetch, patience: Patience) -> Fetched {
-        let timeout = self.fetch_timeout(&fetch, patience.has_responded);
-        let wanted = fetch.partitions.iter();
-        let partitions: Vec<_> = wanted.map(|wanted| wanted.partition).collect();
-        let send = |timeout| self.ask_within(replica, fetch, timeout);
+    // Scale the timeout with the largest batch size that the topics allow, because large
+    // batches take longer to transfer.
+    let partitions = fetch.partitions.iter().map(|wanted| wanted.partition);
+    let batch_bytes = read_bytes(service, partitions.filter(|_| reads_records));
+    let size_factor = u32::try_from(batch_bytes / READ_BYTES).unwrap_or(1);
 
-        let response = if patience.is_last_replica && replica != self.id {
-            let is_in_sync = |image: &Image| {
-                let mut entries = partitions.iter().filter_map(|at| image.partition(*at));
-                image.is_alive(replica) && entries.any(|entry| entry.isr.contains(&replica))
-            };
-            let response = while_responsible(self.broker.images(), is_in_sync, timeout, send).await;
-            response.unwrap_or_else(|| Err(unanswered_read(replica, LinkError::NoAnswer)))
-        } else {
-            send(timeout).await
-        };
-
-        let decoded = response.and_then(|reply| {
-            split_pages(replica, &partitions, reply)
-                .ok_or_else(|| unavailable(format!("broker {replica} returned a malformed page")))
-        });
-
-        // If the whole request failed, report the error for each of its partitions, so that each
-        // partition can be retried on another replica.
-        decoded.unwrap_or_else(|error| {
-            let indices = 0..partitions.len();
-            indices.map(|index| (index, Err(error.clone()))).collect()
-        })
-    }
-
-    /// Returns how long another broker may take to respond to a fetch.
-    fn fetch_timeout(&self, fetch: &Fetch, has_responded: bool) -> Duration {
-        let reads_records = fetch.bytes_max > 0;
-        let grace = if has_responded && reads_records {
-            TRANSFER_GRACE
-        } else {
-            NETWORK_GRACE
-        };
-
-        // Scale the timeout with the largest batch size that the topics allow, because large
-        // batches take longer to transfer.
-        let partitions = fetch.partitions.iter().map(|wanted| wanted.partition);
-        let batch_bytes = self.read_bytes(partitions.filter(|_| reads_records));
-        let size_factor = u32::try_from(batch_bytes / READ_BYTES).unwrap_or(1);
-
-        Duration::from_millis(fetch.wait_ms) + grace * size_factor
-    }
+    Duration::from_millis(fetch.wait_ms) + grace * size_factor
 }
 
 /// Splits the reply to a fetch into one result for each partition. Returns `None` if it is malformed.

@@ -8,6 +8,7 @@ use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, internal, unavailable, unreadable};
 use crate::service::limits::memory::Lease;
+use crate::service::read::fetch::reserve_read;
 use crate::service::router::Operation;
 use crate::service::router::attempts::Destination;
 use crate::service::router::reply::WithBatches;
@@ -44,138 +45,141 @@ pub(crate) struct Found {
     pub(crate) lease: Lease,
 }
 
-impl Service {
-    /// Returns the newest committed record of a key. The result reflects every publish that was
-    /// acknowledged before the call.
-    ///
-    /// # Errors
-    /// `KEY_NOT_FOUND` if there is none, or it is a tombstone; `CONFLICT` if the topic is not
-    /// compacted; `UNSUPPORTED` during an upgrade; 503 while any partition cannot be searched; 401,
-    /// 403, 404, 422 or 429.
-    ///
-    /// # Cancel safety
-    /// This method is cancel safe, because it changes nothing.
-    pub(crate) async fn look_up(
-        &self,
-        cx: &Context,
-        name: &str,
-        key: &[u8],
-    ) -> ServiceResult<Found> {
-        cx.may_consume(name, None)?;
-        check_key(key).map_err(|msg| ServiceError::field("value_error", &["path", "key"], msg))?;
-        let topic = self.compacted_topic(cx, name).await?;
-        self.require_level(Feature::KeyLookup, "key lookups")
-            .await?;
-        self.quotas
-            .admit_read(cx, std::slice::from_ref(&topic), Instant::now())
-            .await?;
+/// Returns the newest committed record of a key. The result reflects every publish that was
+/// acknowledged before the call.
+///
+/// # Errors
+/// `KEY_NOT_FOUND` if there is none, or it is a tombstone; `CONFLICT` if the topic is not
+/// compacted; `UNSUPPORTED` during an upgrade; 503 while any partition cannot be searched; 401,
+/// 403, 404, 422 or 429.
+///
+/// # Cancel safety
+/// This function is cancel safe, because it changes nothing.
+pub(crate) async fn look_up(
+    service: &Service,
+    cx: &Context,
+    name: &str,
+    key: &[u8],
+) -> ServiceResult<Found> {
+    cx.may_consume(name, None)?;
+    check_key(key).map_err(|msg| ServiceError::field("value_error", &["path", "key"], msg))?;
+    let topic = compacted_topic(service, cx, name).await?;
+    service
+        .require_level(Feature::KeyLookup, "key lookups")
+        .await?;
+    service
+        .quotas
+        .admit_read(cx, std::slice::from_ref(&topic), Instant::now())
+        .await?;
 
-        let until = Instant::now() + RETRY_FOR;
-        let is_transient = |error: &ServiceError| {
-            error.0.status == 503 && error.code() != ProblemCode::Overloaded && !self.is_stopping()
+    let until = Instant::now() + RETRY_FOR;
+    let is_transient = |error: &ServiceError| {
+        error.0.status == 503 && error.code() != ProblemCode::Overloaded && !service.is_stopping()
+    };
+    let search = || newest_record(service, cx, name, key);
+    let found = service
+        .retry(Destination::Any, until, is_transient, search)
+        .await?;
+
+    cx.may_consume(name, None)?;
+    // If the key was not found, charge the read quota for a record without a value, so that
+    // unsuccessful lookups are also rate-limited.
+    let bytes = found.as_ref().map_or(FRAME_BYTES + key.len(), |found| {
+        found.batch.bytes().len() - HEADER_BYTES
+    });
+    service.quotas.charge(cx, name, Rate::Read, bytes);
+    found.ok_or_else(|| {
+        let detail = format!("topic {name} has no record with this key, or the key was deleted");
+        ServiceError::new(ProblemCode::KeyNotFound, detail)
+    })
+}
+
+async fn compacted_topic(service: &Service, cx: &Context, name: &str) -> ServiceResult<Topic> {
+    let topic = service.user_topic(cx, name).await?;
+    if !topic.entry.config.compact {
+        let detail = format!(
+            "topic {name} is not compacted, so its keys cannot be looked up; its setting `compact` enables \
+             lookups, and deletes all but the newest record of each key"
+        );
+        return Err(ServiceError::new(ProblemCode::Conflict, detail));
+    }
+    Ok(topic)
+}
+
+async fn newest_record(
+    service: &Service,
+    cx: &Context,
+    name: &str,
+    key: &[u8],
+) -> ServiceResult<Option<Found>> {
+    let topic = compacted_topic(service, cx, name).await?;
+    let mut led = BTreeMap::<BrokerId, Vec<u32>>::new();
+    for partition in 0..topic.partitions() {
+        let leader = service.leader_of(topic.partition(partition)?)?;
+        led.entry(leader).or_default().push(partition);
+    }
+    let searches = led.into_iter().map(|(leader, partitions)| {
+        let search = LookUp {
+            topic: topic.id,
+            partition_count: topic.partitions(),
+            partitions,
+            key: Bytes::copy_from_slice(key),
         };
-        let search = || self.newest_record(cx, name, key);
-        let found = self
-            .retry(Destination::Any, until, is_transient, search)
-            .await?;
+        service
+            .ask(leader, search)
+            .map_ok(move |found| found.zip(Some(leader)))
+    });
+    let newest = try_join_all(searches).await?.into_iter().flatten().max();
+    let Some((located, leader)) = newest.filter(|(located, _)| !located.is_tombstone) else {
+        return Ok(None);
+    };
 
-        cx.may_consume(name, None)?;
-        // If the key was not found, charge the read quota for a record without a value, so that
-        // unsuccessful lookups are also rate-limited.
-        let bytes = found.as_ref().map_or(FRAME_BYTES + key.len(), |found| {
-            found.batch.bytes().len() - HEADER_BYTES
-        });
-        self.quotas.charge(cx, name, Rate::Read, bytes);
-        found.ok_or_else(|| {
-            let detail =
-                format!("topic {name} has no record with this key, or the key was deleted");
-            ServiceError::new(ProblemCode::KeyNotFound, detail)
-        })
+    let at = topic.partition(located.partition)?;
+    let (lease, _) = reserve_read(service, cx, &[at], 1).await?;
+    let WithBatches((), mut batches) = service.ask(leader, ReadRecord(at, located.offset)).await?;
+    let batch = batches.pop().ok_or_else(|| replaced(at))?;
+    if batch.records().next().and_then(|record| record.key) != Some(key) {
+        return Err(replaced(at));
     }
+    Ok(Some(Found {
+        partition: at.partition,
+        batch,
+        lease,
+    }))
+}
 
-    async fn compacted_topic(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
-        let topic = self.user_topic(cx, name).await?;
-        if !topic.entry.config.compact {
-            let detail = format!(
-                "topic {name} is not compacted, so its keys cannot be looked up; its setting `compact` enables \
-                 lookups, and deletes all but the newest record of each key"
-            );
-            return Err(ServiceError::new(ProblemCode::Conflict, detail));
-        }
-        Ok(topic)
-    }
+async fn look_up_in(
+    service: &Service,
+    at: TopicPartition,
+    key: &Arc<[u8]>,
+    until: Instant,
+) -> ServiceResult<Option<Located>> {
+    let views = service
+        .broker
+        .view(at)
+        .ok_or_else(|| service.no_leader(at))?;
+    service.confirmed_view(at, Offset::MAX, until).await?;
 
-    async fn newest_record(
-        &self,
-        cx: &Context,
-        name: &str,
-        key: &[u8],
-    ) -> ServiceResult<Option<Found>> {
-        let topic = self.compacted_topic(cx, name).await?;
-        let mut led = BTreeMap::<BrokerId, Vec<u32>>::new();
-        for partition in 0..topic.partitions() {
-            let leader = self.leader_of(topic.partition(partition)?)?;
-            led.entry(leader).or_default().push(partition);
-        }
-        let searches = led.into_iter().map(|(leader, partitions)| {
-            let search = LookUp {
-                topic: topic.id,
-                partition_count: topic.partitions(),
-                partitions,
-                key: Bytes::copy_from_slice(key),
+    let store = &service.store;
+    store
+        .find_key(at, &views, key, until)
+        .await
+        .map_err(|error| {
+            if let IndexError::Log(error) = &error {
+                return unreadable(error);
+            }
+            let advice = if store.storage_full() {
+                "free disk space on that broker"
+            } else {
+                "try again"
             };
-            self.ask(leader, search)
-                .map_ok(move |found| found.zip(Some(leader)))
-        });
-        let newest = try_join_all(searches).await?.into_iter().flatten().max();
-        let Some((located, leader)) = newest.filter(|(located, _)| !located.is_tombstone) else {
-            return Ok(None);
-        };
-
-        let at = topic.partition(located.partition)?;
-        let (lease, _) = self.reserve_read(cx, &[at], 1).await?;
-        let WithBatches((), mut batches) = self.ask(leader, ReadRecord(at, located.offset)).await?;
-        let batch = batches.pop().ok_or_else(|| replaced(at))?;
-        if batch.records().next().and_then(|record| record.key) != Some(key) {
-            return Err(replaced(at));
-        }
-        Ok(Some(Found {
-            partition: at.partition,
-            batch,
-            lease,
-        }))
-    }
-
-    async fn look_up_in(
-        &self,
-        at: TopicPartition,
-        key: &Arc<[u8]>,
-        until: Instant,
-    ) -> ServiceResult<Option<Located>> {
-        let views = self.broker.view(at).ok_or_else(|| self.no_leader(at))?;
-        self.confirmed_view(at, Offset::MAX, until).await?;
-
-        let store = &self.store;
-        store
-            .find_key(at, &views, key, until)
-            .await
-            .map_err(|error| {
-                if let IndexError::Log(error) = &error {
-                    return unreadable(error);
-                }
-                let advice = if store.storage_full() {
-                    "free disk space on that broker"
-                } else {
-                    "try again"
-                };
-                let partition = at.partition;
-                let broker = self.id;
-                unavailable(format!(
-                    "the key index of partition {partition} on broker {broker} {error}; {advice}"
-                ))
-                .partition(partition)
-            })
-    }
+            let partition = at.partition;
+            let broker = service.id;
+            unavailable(format!(
+                "the key index of partition {partition} on broker {broker} {error}; {advice}"
+            ))
+            .partition(partition)
+        })
 }
 
 fn replaced(at: TopicPartition) -> ServiceError {
@@ -203,7 +207,7 @@ impl Operation for LookUp {
         let key = Arc::from(&self.key[..]);
         let until = Instant::now() + LEADER_TIMEOUT;
         let search =
-            |partition| service.look_up_in(TopicPartition { topic, partition }, &key, until);
+            |partition| look_up_in(service, TopicPartition { topic, partition }, &key, until);
         let found = try_join_all(self.partitions.into_iter().map(search)).await?;
         Ok(found.into_iter().flatten().max())
     }

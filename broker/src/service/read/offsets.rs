@@ -85,272 +85,280 @@ fn depends_on_end(start: Start) -> bool {
     matches!(start, Start::Latest | Start::Timestamp(_))
 }
 
-impl Service {
-    /// Resolves the start position of `reading`. If a replica caught up with its leader for that,
-    /// directs the read to that replica, which then need not ask the leader again.
-    ///
-    /// # Errors
-    /// See [`Service::find_offset`].
-    pub(crate) async fn resolve_for(
-        &self,
-        reading: &mut Reading<'_>,
-        topic: &Topic,
-        tp: TopicPartition,
-        start: Start,
-    ) -> ServiceResult<Offset> {
-        let (offset, replica) = match (reading.only_here, reading.newest) {
-            (true, true) => (ListOffset(tp, start).run(self).await?, self.id),
-            (true, false) => (self.offset_without_catching_up(tp, start).await?, self.id),
-            (false, _) => self.resolve(topic, tp.partition, start, false).await?,
-        };
+/// Resolves the start position of `reading`. If a replica caught up with its leader for that,
+/// directs the read to that replica, which then need not ask the leader again.
+///
+/// # Errors
+/// See [`find_offset`].
+pub(crate) async fn resolve_for(
+    service: &Service,
+    reading: &mut Reading<'_>,
+    topic: &Topic,
+    tp: TopicPartition,
+    start: Start,
+) -> ServiceResult<Offset> {
+    let (offset, replica) = match (reading.only_here, reading.newest) {
+        (true, true) => (ListOffset(tp, start).run(service).await?, service.id),
+        (true, false) => (
+            offset_without_catching_up(service, tp, start).await?,
+            service.id,
+        ),
+        (false, _) => resolve(service, topic, tp.partition, start, false).await?,
+    };
 
-        if depends_on_end(start) {
-            reading.prefer = Some(replica);
-            reading.newest = false;
-        }
-        Ok(offset)
+    if depends_on_end(start) {
+        reading.prefer = Some(replica);
+        reading.newest = false;
     }
+    Ok(offset)
+}
 
-    /// Resolves a start position with the high watermark that this broker's replica has now.
-    async fn offset_without_catching_up(
-        &self,
-        tp: TopicPartition,
-        start: Start,
-    ) -> ServiceResult<Offset> {
-        let view = self
-            .broker
-            .online_view(tp)
-            .ok_or_else(|| nobody(tp.partition))?;
-        let log_start = view.log_start;
-        let end = view.visible_end();
-        match start {
-            Start::Offset(offset) => Ok(offset),
-            Start::Earliest => Ok(log_start),
-            Start::Latest => Ok(end),
-            Start::Timestamp(ms) => {
-                let found = first_since(&self.store, tp, log_start..end, ms).await;
-                found.map_err(|error| unreadable(&error))
+/// Resolves a start position with the high watermark that this broker's replica has now.
+async fn offset_without_catching_up(
+    service: &Service,
+    tp: TopicPartition,
+    start: Start,
+) -> ServiceResult<Offset> {
+    let view = service
+        .broker
+        .online_view(tp)
+        .ok_or_else(|| nobody(tp.partition))?;
+    let log_start = view.log_start;
+    let end = view.visible_end();
+    match start {
+        Start::Offset(offset) => Ok(offset),
+        Start::Earliest => Ok(log_start),
+        Start::Latest => Ok(end),
+        Start::Timestamp(ms) => {
+            let found = first_since(&service.store, tp, log_start..end, ms).await;
+            found.map_err(|error| unreadable(&error))
+        }
+    }
+}
+
+/// Resolves a start position to an offset at the partition's leader, or at another replica if
+/// the leader is unavailable.
+///
+/// # Errors
+/// 503 if no replica responds after brief retries; 404 if the topic was deleted.
+pub(in crate::service) async fn find_offset(
+    service: &Service,
+    topic: &Topic,
+    at: u32,
+    start: Start,
+) -> ServiceResult<Offset> {
+    let (offset, _) = resolve(service, topic, at, start, true).await?;
+    Ok(offset)
+}
+
+/// Like [`find_offset`], but prefers this broker's replica if `by_leader` is false.
+/// Also returns the broker that resolved the position.
+async fn resolve(
+    service: &Service,
+    topic: &Topic,
+    partition: u32,
+    start: Start,
+    by_leader: bool,
+) -> ServiceResult<(Offset, BrokerId)> {
+    if let Start::Offset(offset) = start {
+        return Ok((offset, service.id));
+    }
+    let tp = TopicPartition {
+        topic: topic.id,
+        partition,
+    };
+    let give_up = Instant::now() + WAIT_MAX;
+    let mut attempts = Attempts::new(if depends_on_end(start) {
+        Destination::CurrentReplica(tp)
+    } else {
+        Destination::Any
+    });
+    loop {
+        attempts.require_contact(service)?;
+
+        let image = service.image().await?;
+        let entry = image
+            .partition(tp)
+            .ok_or_else(|| topic_not_found(topic.name.as_str()))?;
+        let mut refused = nobody(partition);
+        for replica in candidates(
+            &image,
+            entry,
+            service.id,
+            entry.leader.filter(|_| by_leader),
+            service.turn(),
+        ) {
+            match service.ask(replica, ListOffset(tp, start)).await {
+                Ok(offset) => return Ok((offset, replica)),
+                Err(error) => refused = error,
             }
         }
+        attempts.pause(service, refused, give_up).await?;
+    }
+}
+
+/// Returns the end of a partition's log, for a caller that needs an end for which `suffices`
+/// holds. Any in-sync replica can prove that there is one. Only a confirmed leader can prove
+/// that there is none, because another replica may not know of the newest records.
+///
+/// # Errors
+/// See [`find_offset`].
+pub(crate) async fn end_of(
+    service: &Service,
+    topic: &Topic,
+    tp: TopicPartition,
+    suffices: impl FnOnce(Offset) -> bool,
+) -> ServiceResult<Offset> {
+    let reading = Reading {
+        prefer: service.leader(tp),
+        newest: false,
+        ..Reading::of(service, topic, &SYSTEM)
+    };
+    let cursor = Cursor::new(tp, Offset::MAX);
+    let page = reading.page(cursor, Instant::now()).await?;
+    let end = if Some(page.replica) == reading.prefer {
+        page.log_end
+    } else {
+        page.high_watermark
+    };
+    if suffices(end) {
+        return Ok(end);
     }
 
-    /// Resolves a start position to an offset at the partition's leader, or at another replica if
-    /// the leader is unavailable.
-    ///
-    /// # Errors
-    /// 503 if no replica responds after brief retries; 404 if the topic was deleted.
-    pub(in crate::service) async fn find_offset(
-        &self,
-        topic: &Topic,
-        at: u32,
-        start: Start,
-    ) -> ServiceResult<Offset> {
-        let (offset, _) = self.resolve(topic, at, start, true).await?;
-        Ok(offset)
+    // An exact read past the end goes to the leader, which confirms its leadership.
+    let confirmed = Reading {
+        exact: true,
+        ..reading
+    };
+    Ok(confirmed.page(cursor, Instant::now()).await?.log_end)
+}
+
+/// Returns the log start of this broker's replica of a partition, if it has one.
+pub(crate) fn log_start_here(service: &Service, at: TopicPartition) -> Option<Offset> {
+    service.broker.view(at).map(|view| view.borrow().log_start)
+}
+
+/// Returns a partition's watermarks as reported by its leader.
+///
+/// # Errors
+/// 401 or 403 if the caller may not look up the topic's offsets. 503 if the leader does not
+/// respond, or if `only_here` is set and the leader is another broker.
+pub(crate) async fn leader_view(
+    service: &Service,
+    cx: &Context,
+    topic: &Topic,
+    at: TopicPartition,
+    only_here: bool,
+) -> ServiceResult<LeaderView> {
+    cx.may_list_offsets(topic.name.as_str())?;
+    if service.is_excluded() {
+        service.require_contact(cx, [at])?;
     }
 
-    /// Like [`Service::find_offset`], but prefers this broker's replica if `by_leader` is false.
-    /// Also returns the broker that resolved the position.
-    async fn resolve(
-        &self,
-        topic: &Topic,
-        partition: u32,
-        start: Start,
-        by_leader: bool,
-    ) -> ServiceResult<(Offset, BrokerId)> {
-        if let Start::Offset(offset) = start {
-            return Ok((offset, self.id));
-        }
-        let tp = TopicPartition {
-            topic: topic.id,
-            partition,
-        };
-        let give_up = Instant::now() + WAIT_MAX;
-        let mut attempts = Attempts::new(if depends_on_end(start) {
-            Destination::CurrentReplica(tp)
-        } else {
-            Destination::Any
-        });
-        loop {
-            attempts.require_contact(self)?;
+    let leader = service
+        .leader(at)
+        .filter(|_| !only_here)
+        .unwrap_or(service.id);
+    let found = service
+        .broker
+        .ends()
+        .at_leader(leader, at)
+        .await
+        .ok_or_else(|| nobody(at.partition))?;
+    Ok(LeaderView {
+        leader,
+        ends: found.ends,
+        last_stable: found.last_stable(),
+    })
+}
 
-            let image = self.image().await?;
-            let entry = image
-                .partition(tp)
-                .ok_or_else(|| topic_not_found(topic.name.as_str()))?;
-            let mut refused = nobody(partition);
-            for replica in candidates(
-                &image,
-                entry,
-                self.id,
-                entry.leader.filter(|_| by_leader),
-                self.turn(),
-            ) {
-                match self.ask(replica, ListOffset(tp, start)).await {
-                    Ok(offset) => return Ok((offset, replica)),
-                    Err(error) => refused = error,
-                }
-            }
-            attempts.pause(self, refused, give_up).await?;
-        }
+/// Searches for a record by timestamp, using the timestamps that Kafka clients see. As in
+/// Apache Kafka, the result may be a transaction marker or an aborted record.
+///
+/// # Errors
+/// 503 if the replica does not respond, 500 if it can't be read.
+pub(crate) async fn search_time(
+    service: &Service,
+    view: &LeaderView,
+    query: TimeQuery,
+    isolation: Isolation,
+) -> ServiceResult<Option<Timestamped>> {
+    let at = view.ends.partition;
+    let offsets = view.ends.log_start..view.end(isolation);
+    if offsets.is_empty() {
+        return Ok(None);
     }
+    let is_here = service
+        .broker
+        .online_view(at)
+        .is_some_and(|here| here.high_watermark >= offsets.end);
+    let replica = if is_here { service.id } else { view.leader };
+    service.ask(replica, SearchTime(at, offsets, query)).await
+}
 
-    /// Returns the end of a partition's log, for a caller that needs an end for which `suffices`
-    /// holds. Any in-sync replica can prove that there is one. Only a confirmed leader can prove
-    /// that there is none, because another replica may not know of the newest records.
-    ///
-    /// # Errors
-    /// See [`Service::find_offset`].
-    pub(crate) async fn end_of(
-        &self,
-        topic: &Topic,
-        tp: TopicPartition,
-        suffices: impl FnOnce(Offset) -> bool,
-    ) -> ServiceResult<Offset> {
-        let reading = Reading {
-            prefer: self.leader(tp),
-            newest: false,
-            ..Reading::of(self, topic, &SYSTEM)
-        };
-        let cursor = Cursor::new(tp, Offset::MAX);
-        let page = reading.page(cursor, Instant::now()).await?;
-        let end = if Some(page.replica) == reading.prefer {
-            page.log_end
-        } else {
-            page.high_watermark
-        };
-        if suffices(end) {
-            return Ok(end);
-        }
-
-        // An exact read past the end goes to the leader, which confirms its leadership.
-        let confirmed = Reading {
-            exact: true,
-            ..reading
-        };
-        Ok(confirmed.page(cursor, Instant::now()).await?.log_end)
+/// Returns the leader epoch of a partition's first record. If the partition is empty, returns
+/// the current leader epoch.
+///
+/// # Errors
+/// See [`search_time`].
+pub(crate) async fn first_epoch(
+    service: &Service,
+    view: &LeaderView,
+) -> ServiceResult<LeaderEpoch> {
+    let PartitionEnds {
+        leader_epoch,
+        log_start,
+        acked_end,
+        ..
+    } = view.ends;
+    if log_start >= acked_end {
+        return Ok(leader_epoch);
     }
+    let first = service
+        .ask(view.leader, ListEpochs(view.ends.partition))
+        .await?
+        .into_iter()
+        .rfind(|(_, start)| *start <= log_start);
+    Ok(first.map_or(leader_epoch, |(epoch, _)| epoch))
+}
 
-    /// Returns the log start of this broker's replica of a partition, if it has one.
-    pub(crate) fn log_start_here(&self, at: TopicPartition) -> Option<Offset> {
-        self.broker.view(at).map(|view| view.borrow().log_start)
+/// Returns the newest leader epoch that is less than or equal to `epoch`, and the offset at
+/// which that epoch's records end. Returns `None` if `epoch` is newer than the current leader
+/// epoch.
+///
+/// If all records in the log are from epochs after `epoch`, returns `epoch` and the log start,
+/// as Kafka does. Returning `None` in that case would make the client reset its offset and
+/// possibly skip records.
+///
+/// # Errors
+/// See [`search_time`].
+pub(crate) async fn epoch_end(
+    service: &Service,
+    view: &LeaderView,
+    epoch: LeaderEpoch,
+) -> ServiceResult<Option<(LeaderEpoch, Offset)>> {
+    // Use `acked_end`, the upper bound of the offsets that may have been acknowledged. The high
+    // watermark is not suitable, because on a new leader it may be below records that clients
+    // have already read. Those clients would conclude that the log was truncated.
+    let PartitionEnds {
+        leader_epoch,
+        log_start,
+        acked_end,
+        ..
+    } = view.ends;
+    if epoch >= leader_epoch {
+        return Ok((epoch == leader_epoch).then_some((epoch, acked_end)));
     }
-
-    /// Returns a partition's watermarks as reported by its leader.
-    ///
-    /// # Errors
-    /// 401 or 403 if the caller may not look up the topic's offsets. 503 if the leader does not
-    /// respond, or if `only_here` is set and the leader is another broker.
-    pub(crate) async fn leader_view(
-        &self,
-        cx: &Context,
-        topic: &Topic,
-        at: TopicPartition,
-        only_here: bool,
-    ) -> ServiceResult<LeaderView> {
-        cx.may_list_offsets(topic.name.as_str())?;
-        if self.is_excluded() {
-            self.require_contact(cx, [at])?;
-        }
-
-        let leader = self.leader(at).filter(|_| !only_here).unwrap_or(self.id);
-        let found = self
-            .broker
-            .ends()
-            .at_leader(leader, at)
-            .await
-            .ok_or_else(|| nobody(at.partition))?;
-        Ok(LeaderView {
-            leader,
-            ends: found.ends,
-            last_stable: found.last_stable(),
-        })
-    }
-
-    /// Searches for a record by timestamp, using the timestamps that Kafka clients see. As in
-    /// Apache Kafka, the result may be a transaction marker or an aborted record.
-    ///
-    /// # Errors
-    /// 503 if the replica does not respond, 500 if it can't be read.
-    pub(crate) async fn search_time(
-        &self,
-        view: &LeaderView,
-        query: TimeQuery,
-        isolation: Isolation,
-    ) -> ServiceResult<Option<Timestamped>> {
-        let at = view.ends.partition;
-        let offsets = view.ends.log_start..view.end(isolation);
-        if offsets.is_empty() {
-            return Ok(None);
-        }
-        let is_here = self
-            .broker
-            .online_view(at)
-            .is_some_and(|here| here.high_watermark >= offsets.end);
-        let replica = if is_here { self.id } else { view.leader };
-        self.ask(replica, SearchTime(at, offsets, query)).await
-    }
-
-    /// Returns the leader epoch of a partition's first record. If the partition is empty, returns
-    /// the current leader epoch.
-    ///
-    /// # Errors
-    /// See [`Service::search_time`].
-    pub(crate) async fn first_epoch(&self, view: &LeaderView) -> ServiceResult<LeaderEpoch> {
-        let PartitionEnds {
-            leader_epoch,
-            log_start,
-            acked_end,
-            ..
-        } = view.ends;
-        if log_start >= acked_end {
-            return Ok(leader_epoch);
-        }
-        let first = self
+    let epochs = Epochs::new(
+        service
             .ask(view.leader, ListEpochs(view.ends.partition))
-            .await?
-            .into_iter()
-            .rfind(|(_, start)| *start <= log_start);
-        Ok(first.map_or(leader_epoch, |(epoch, _)| epoch))
-    }
-
-    /// Returns the newest leader epoch that is less than or equal to `epoch`, and the offset at
-    /// which that epoch's records end. Returns `None` if `epoch` is newer than the current leader
-    /// epoch.
-    ///
-    /// If all records in the log are from epochs after `epoch`, returns `epoch` and the log start,
-    /// as Kafka does. Returning `None` in that case would make the client reset its offset and
-    /// possibly skip records.
-    ///
-    /// # Errors
-    /// See [`Service::search_time`].
-    pub(crate) async fn epoch_end(
-        &self,
-        view: &LeaderView,
-        epoch: LeaderEpoch,
-    ) -> ServiceResult<Option<(LeaderEpoch, Offset)>> {
-        // Use `acked_end`, the upper bound of the offsets that may have been acknowledged. The high
-        // watermark is not suitable, because on a new leader it may be below records that clients
-        // have already read. Those clients would conclude that the log was truncated.
-        let PartitionEnds {
-            leader_epoch,
-            log_start,
-            acked_end,
-            ..
-        } = view.ends;
-        if epoch >= leader_epoch {
-            return Ok((epoch == leader_epoch).then_some((epoch, acked_end)));
-        }
-        let epochs = Epochs::new(
-            self.ask(view.leader, ListEpochs(view.ends.partition))
-                .await?,
-        );
-        Ok(Some(
-            epochs
-                .newest_up_to(epoch, acked_end)
-                .unwrap_or((epoch, log_start)),
-        ))
-    }
+            .await?,
+    );
+    Ok(Some(
+        epochs
+            .newest_up_to(epoch, acked_end)
+            .unwrap_or((epoch, log_start)),
+    ))
 }
 
 impl Operation for ListOffset {
@@ -364,7 +372,7 @@ impl Operation for ListOffset {
             service.broker.ends().catch_up(tp).await;
         }
 
-        service.offset_without_catching_up(tp, start).await
+        offset_without_catching_up(service, tp, start).await
     }
 }
 

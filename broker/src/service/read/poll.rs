@@ -10,6 +10,7 @@ use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::read::fetch::rotation::Filled;
 use crate::service::read::fetch::{Cursor, Reading, beyond, is_beyond, nobody};
 use crate::service::read::reader::{Identity, RENEW_EVERY, ReaderSession, STANDBY_PAUSE, is_gone};
+use crate::service::read::selection::await_image_after;
 use crate::service::topics::Topic;
 use pubsub_core::filter::Filter;
 use pubsub_core::ids::{BrokerId, TopicId, TopicPartition};
@@ -209,7 +210,7 @@ impl<'a> Poll<'a> {
         let known = shape(&self.topics);
         let mut version = self.version;
         loop {
-            service.await_image_after(version, until).await;
+            await_image_after(service, version, until).await;
             if Instant::now() >= until || service.is_stopping() {
                 return std::future::pending().await;
             }

@@ -5,7 +5,7 @@ use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, consumer_required, group as group_error};
 use crate::service::read::fetch::{Reading, sticky};
-use crate::service::read::selection::Selection;
+use crate::service::read::selection::{Selection, select_topics};
 use crate::service::topics::Topic;
 use pubsub_core::feature::Feature;
 use pubsub_core::group::{CommitOffset, Held, JoinTopic, Joined, Reader, requests};
@@ -127,10 +127,10 @@ impl<'a> ReaderSession<'a> {
     /// Returns the topics that `selector` matches for this reader.
     ///
     /// # Errors
-    /// See [`Service::select_topics`]; 422 if they are too many for a group.
+    /// See [`select_topics`]; 422 if they are too many for a group.
     pub(in crate::service) async fn select(self, selector: &Selector) -> ServiceResult<Selection> {
         self.may_select()?;
-        let selection = self.service.select_topics(self.cx, selector).await?;
+        let selection = select_topics(self.service, self.cx, selector).await?;
         let count = selection.topics.len();
         if self.who.reader.group().is_none() || count <= MEMBER_TOPICS_MAX {
             return Ok(selection);

@@ -83,52 +83,50 @@ fn matching_topics(image: &Image, selector: &Selector) -> Arc<[Topic]> {
     ids.filter_map(|id| Topic::of(image, id)).collect()
 }
 
-impl Service {
-    /// Returns the topics that `selector` matches. A pattern matches only topics that the caller may
-    /// read, so it reveals nothing about the others.
-    ///
-    /// # Errors
-    /// 403 or 404 for a topic that the selector lists by name; 422 if the topics have more than
-    /// [`SELECTED_PARTITIONS_MAX`] partitions.
-    pub(crate) async fn select_topics(
-        &self,
-        cx: &Context,
-        selector: &Selector,
-    ) -> ServiceResult<Selection> {
-        cx.is_authenticated()?;
-        let names: Vec<&str> = selector.names().collect();
-        for name in names {
-            cx.may_consume(name, None)?;
-            self.topic(cx, name).await?;
-        }
-
-        let image = self.image().await?;
-        let is_readable = |topic: &&Topic| {
-            let what = What::Topic(topic.name.as_str());
-            cx.principal.holds(Action::Read, what)
-        };
-        let matches = self.matches.of(&image, selector);
-        let topics: Vec<Topic> = matches.iter().filter(is_readable).cloned().collect();
-
-        let partitions: usize = topics.iter().map(|it| it.entry.partitions.len()).sum();
-        if partitions > SELECTED_PARTITIONS_MAX {
-            let msg = format!(
-                "{selector} matches {partitions} partitions, and the limit is \
-                 {SELECTED_PARTITIONS_MAX}: use a narrower pattern"
-            );
-            return Err(ServiceError::field("value_error", &["topics"], msg));
-        }
-
-        let version = image.at.version;
-        Ok(Selection { topics, version })
+/// Returns the topics that `selector` matches. A pattern matches only topics that the caller may
+/// read, so it reveals nothing about the others.
+///
+/// # Errors
+/// 403 or 404 for a topic that the selector lists by name; 422 if the topics have more than
+/// [`SELECTED_PARTITIONS_MAX`] partitions.
+pub(crate) async fn select_topics(
+    service: &Service,
+    cx: &Context,
+    selector: &Selector,
+) -> ServiceResult<Selection> {
+    cx.is_authenticated()?;
+    let names: Vec<&str> = selector.names().collect();
+    for name in names {
+        cx.may_consume(name, None)?;
+        service.topic(cx, name).await?;
     }
 
-    /// Waits until this broker has metadata that is newer than `version`, until the deadline, or
-    /// until this broker stops.
-    pub(crate) async fn await_image_after(&self, version: u64, until: Instant) {
-        tokio::select! {
-            _ = self.image_where(until, |image| image.at.version > version) => {}
-            () = self.stopping() => {}
-        }
+    let image = service.image().await?;
+    let is_readable = |topic: &&Topic| {
+        let what = What::Topic(topic.name.as_str());
+        cx.principal.holds(Action::Read, what)
+    };
+    let matches = service.matches.of(&image, selector);
+    let topics: Vec<Topic> = matches.iter().filter(is_readable).cloned().collect();
+
+    let partitions: usize = topics.iter().map(|it| it.entry.partitions.len()).sum();
+    if partitions > SELECTED_PARTITIONS_MAX {
+        let msg = format!(
+            "{selector} matches {partitions} partitions, and the limit is \
+             {SELECTED_PARTITIONS_MAX}: use a narrower pattern"
+        );
+        return Err(ServiceError::field("value_error", &["topics"], msg));
+    }
+
+    let version = image.at.version;
+    Ok(Selection { topics, version })
+}
+
+/// Waits until this broker has metadata that is newer than `version`, until the deadline, or
+/// until this broker stops.
+pub(crate) async fn await_image_after(service: &Service, version: u64, until: Instant) {
+    tokio::select! {
+        _ = service.image_where(until, |image| image.at.version > version) => {}
+        () = service.stopping() => {}
     }
 }

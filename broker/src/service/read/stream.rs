@@ -12,9 +12,11 @@ mod member;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::ServiceResult;
+use crate::service::groups::patterns::first_matches;
 use crate::service::limits::memory::Lease;
 use crate::service::read::fetch::rotation::Filled;
 use crate::service::read::fetch::{beyond, is_beyond};
+use crate::service::read::offsets::end_of;
 use crate::service::read::reader::{Identity, ReaderSession};
 use crate::service::read::tails::Encode;
 use crate::service::topics::Topic;
@@ -296,9 +298,7 @@ async fn check_start(
             partition,
         };
 
-        let end = service
-            .end_of(topic, at, |end| !is_beyond(offset, end))
-            .await?;
+        let end = end_of(service, topic, at, |end| !is_beyond(offset, end)).await?;
         if is_beyond(offset, end) {
             return Err(beyond(&topic.name, partition, offset, end));
         }
@@ -322,7 +322,7 @@ async fn select_first(
     let first_topics = match reader {
         _ if wanted.start == Start::Earliest => Matches::new(),
         Reader::Anonymous if resumed.is_some() => Matches::new(),
-        _ => service.first_matches(cx, reader, &selector, topics).await?,
+        _ => first_matches(service, cx, reader, &selector, topics).await?,
     };
 
     let mut lanes = Lanes::of_selector(selector, resumed.unwrap_or_default(), first_topics);

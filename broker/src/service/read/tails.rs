@@ -126,114 +126,121 @@ impl Shared {
     }
 }
 
-impl Service {
-    pub(crate) fn tail_usage(&self) -> TailUsage {
-        TailUsage {
-            tails: self.tails.running().len(),
-            bytes: self.tails.bytes.load(Ordering::Relaxed),
-            subscribers: self.tails.subscribers.load(Ordering::Relaxed),
-        }
+pub(crate) fn tail_usage(service: &Service) -> TailUsage {
+    TailUsage {
+        tails: service.tails.running().len(),
+        bytes: service.tails.bytes.load(Ordering::Relaxed),
+        subscribers: service.tails.subscribers.load(Ordering::Relaxed),
+    }
+}
+
+/// Subscribes to a topic's tail, and starts the tail if necessary. Returns `None` if the stream
+/// must read from the log for now. The caller is responsible for authorization.
+pub(in crate::service) async fn subscribe_to_tail(
+    service: &Service,
+    joining: Joining<'_>,
+) -> Option<Subscription> {
+    let key = (joining.topic.id, joining.only);
+    let running = service.tails.running().get(&key).cloned();
+    let Some(shared) = running else {
+        return start_tail(service, &joining);
+    };
+
+    if let Some(subscription) = subscribe(service, &shared, &joining) {
+        return Some(subscription);
+    }
+    feed::rewind(service, &shared, joining.topic, &joining.positions).await;
+    subscribe(service, &shared, &joining)
+}
+
+fn start_tail(service: &Service, joining: &Joining<'_>) -> Option<Subscription> {
+    let starts = joining.starts.as_ref()?;
+    let key = (joining.topic.id, joining.only);
+
+    let tenant = service
+        .quotas
+        .charged_tenant(joining.cx, joining.topic.name.as_str());
+    let percent = tenant
+        .as_deref()
+        .map(|name| service.quotas.pool_percent(name));
+    let percent = percent.map(|percent| percent.unwrap_or(STREAMS_PERCENT_DEFAULT));
+
+    let mut running = service.tails.running();
+    if let Some(shared) = running.get(&key) {
+        return subscribe(service, shared, joining);
+    }
+    let own = || running.values().filter(|it| it.tenant == tenant).count();
+    if !pool::admits(TAILS_MAX, running.len(), percent, own) {
+        return None;
     }
 
-    /// Subscribes to a topic's tail, and starts the tail if necessary. Returns `None` if the stream
-    /// must read from the log for now. The caller is responsible for authorization.
-    pub(in crate::service) async fn subscribe_to_tail(
-        &self,
-        joining: Joining<'_>,
-    ) -> Option<Subscription> {
-        let key = (joining.topic.id, joining.only);
-        let running = self.tails.running().get(&key).cloned();
-        let Some(shared) = running else {
-            return self.start_tail(&joining);
-        };
+    let shared = Arc::new(Shared {
+        key,
+        tenant,
+        encode: joining.encode,
+        started: Instant::now(),
+        state: Mutex::new(State {
+            tail: Tail::new(starts.iter().copied()),
+            is_closed: false,
+            rewind_after: Instant::now(),
+        }),
+        rewinding: tokio::sync::Mutex::default(),
+    });
+    let subscription = subscribe(service, &shared, joining)?;
 
-        if let Some(subscription) = self.subscribe(&shared, &joining) {
-            return Some(subscription);
-        }
-        feed::rewind(self, &shared, joining.topic, &joining.positions).await;
-        self.subscribe(&shared, &joining)
-    }
+    running.insert(key, Arc::clone(&shared));
+    tokio::spawn(feed::run(service.clone(), shared, joining.topic.clone()));
+    Some(subscription)
+}
 
-    fn start_tail(&self, joining: &Joining<'_>) -> Option<Subscription> {
-        let starts = joining.starts.as_ref()?;
-        let key = (joining.topic.id, joining.only);
-
-        let tenant = self
-            .quotas
-            .charged_tenant(joining.cx, joining.topic.name.as_str());
-        let percent = tenant.as_deref().map(|name| self.quotas.pool_percent(name));
-        let percent = percent.map(|percent| percent.unwrap_or(STREAMS_PERCENT_DEFAULT));
-
-        let mut running = self.tails.running();
-        if let Some(shared) = running.get(&key) {
-            return self.subscribe(shared, joining);
-        }
-        let own = || running.values().filter(|it| it.tenant == tenant).count();
-        if !pool::admits(TAILS_MAX, running.len(), percent, own) {
+fn subscribe(
+    service: &Service,
+    shared: &Arc<Shared>,
+    joining: &Joining<'_>,
+) -> Option<Subscription> {
+    let log_starts = local_log_starts(service, joining);
+    let id = service.tails.change(shared, |state| {
+        // A read reports a position that is far past the end as an error.
+        let mut pairs = joining.positions.iter().zip(state.tail.ends());
+        let is_misplaced = pairs.any(|((_, next), (_, end))| is_beyond(*next, end));
+        drop(pairs);
+        if state.is_closed || is_misplaced {
             return None;
         }
 
-        let shared = Arc::new(Shared {
-            key,
-            tenant,
-            encode: joining.encode,
-            started: Instant::now(),
-            state: Mutex::new(State {
-                tail: Tail::new(starts.iter().copied()),
-                is_closed: false,
-                rewind_after: Instant::now(),
-            }),
-            rewinding: tokio::sync::Mutex::default(),
-        });
-        let subscription = self.subscribe(&shared, joining)?;
+        for (partition, log_start) in log_starts {
+            state.tail.delete_below(partition, log_start);
+        }
+        let (filter, waker) = (Arc::clone(joining.filter), Arc::clone(joining.waker));
+        state.tail.subscribe(&joining.positions, filter, waker).ok()
+    })?;
 
-        running.insert(key, Arc::clone(&shared));
-        tokio::spawn(feed::run(self.clone(), shared, joining.topic.clone()));
-        Some(subscription)
-    }
+    service.tails.subscribers.fetch_add(1, Ordering::Relaxed);
+    let subscription = Subscription {
+        service: service.clone(),
+        shared: Arc::clone(shared),
+        id,
+    };
 
-    fn subscribe(&self, shared: &Arc<Shared>, joining: &Joining<'_>) -> Option<Subscription> {
-        let log_starts = self.local_log_starts(joining);
-        let id = self.tails.change(shared, |state| {
-            // A read reports a position that is far past the end as an error.
-            let mut pairs = joining.positions.iter().zip(state.tail.ends());
-            let is_misplaced = pairs.any(|((_, next), (_, end))| is_beyond(*next, end));
-            drop(pairs);
-            if state.is_closed || is_misplaced {
-                return None;
-            }
+    let mut backlog = 0;
+    subscription.progress(|_, left| backlog += left.count());
+    service
+        .quotas
+        .charge_scan(joining.cx, backlog * SCANNED_BYTES_PER_OFFSET);
+    Some(subscription)
+}
 
-            for (partition, log_start) in log_starts {
-                state.tail.delete_below(partition, log_start);
-            }
-            let (filter, waker) = (Arc::clone(joining.filter), Arc::clone(joining.waker));
-            state.tail.subscribe(&joining.positions, filter, waker).ok()
-        })?;
-
-        self.tails.subscribers.fetch_add(1, Ordering::Relaxed);
-        let subscription = Subscription {
-            service: self.clone(),
-            shared: Arc::clone(shared),
-            id,
-        };
-
-        let mut backlog = 0;
-        subscription.progress(|_, left| backlog += left.count());
-        self.quotas
-            .charge_scan(joining.cx, backlog * SCANNED_BYTES_PER_OFFSET);
-        Some(subscription)
-    }
-
-    /// Returns the log starts that this broker's replicas know. The tail's task learns of a purge
-    /// only with its next read.
-    fn local_log_starts(&self, joining: &Joining<'_>) -> Vec<(u32, Offset)> {
-        let log_start = |&(partition, _): &(u32, Offset)| {
-            let view = self.broker.view(joining.topic.partition(partition).ok()?)?;
-            let log_start = view.borrow().log_start;
-            Some((partition, log_start))
-        };
-        joining.positions.iter().filter_map(log_start).collect()
-    }
+/// Returns the log starts that this broker's replicas know. The tail's task learns of a purge
+/// only with its next read.
+fn local_log_starts(service: &Service, joining: &Joining<'_>) -> Vec<(u32, Offset)> {
+    let log_start = |&(partition, _): &(u32, Offset)| {
+        let view = service
+            .broker
+            .view(joining.topic.partition(partition).ok()?)?;
+        let log_start = view.borrow().log_start;
+        Some((partition, log_start))
+    };
+    joining.positions.iter().filter_map(log_start).collect()
 }
 
 impl Subscription {

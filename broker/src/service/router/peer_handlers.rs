@@ -5,6 +5,7 @@ use crate::service::context::SYSTEM;
 use crate::service::delayed::leader::Query;
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::limits::memory::Lease;
+use crate::service::read::fetch::reserve_read;
 use crate::service::router::{Operation, reply};
 use pubsub_core::ids::TopicPartition;
 use pubsub_core::limits::{PEER_RESPONSE_BYTES_MAX, POLL_BYTES_MAX};
@@ -50,9 +51,7 @@ async fn reserve(service: &Service, request: &mut Request) -> ServiceResult<Leas
         _ => (Vec::new(), &mut 1),
     };
 
-    let (lease, granted) = service
-        .reserve_read(&SYSTEM, &partitions, *bytes_max)
-        .await?;
+    let (lease, granted) = reserve_read(service, &SYSTEM, &partitions, *bytes_max).await?;
     *bytes_max = granted;
     Ok(lease)
 }

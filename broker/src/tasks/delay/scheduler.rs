@@ -7,6 +7,7 @@ use crate::cluster::delayed::{Led, QUESTIONS_MAX, Question, Shown};
 use crate::cluster::replicas::OnlyIf;
 use crate::service::Service;
 use crate::service::delayed::read::{READ_BYTES, read};
+use crate::service::delayed::survey_delayed;
 use crate::service::topics::Topic;
 use crate::store::LogVersion;
 use pubsub_core::Mono;
@@ -356,7 +357,7 @@ impl Scheduler {
     fn survey(&mut self, topic: TopicId) {
         let service = self.service.clone();
         self.surveys.spawn(async move {
-            let summaries = service.survey_delayed(topic).await;
+            let summaries = survey_delayed(&service, topic).await;
             if let Err(error) = &summaries {
                 tracing::debug!(%topic, %error, "keyed delayed records wait for a scheduler that did not respond");
             }

@@ -3,6 +3,7 @@
 use super::POLL_INTERVAL;
 use crate::cluster::broker::Broker;
 use crate::service::Service;
+use crate::service::groups::retention::confirmed_offsets;
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::{BrokerId, GroupId, TopicId, TopicPartition};
 use pubsub_core::mirror::Mode;
@@ -33,9 +34,7 @@ pub(super) async fn run(service: &Service) {
                 .unwrap_or_default();
         }
 
-        let confirmed = service
-            .confirmed_offsets(groups_to_ask(broker, &topics))
-            .await;
+        let confirmed = confirmed_offsets(service, groups_to_ask(broker, &topics)).await;
         for topic in &topics {
             trim(broker, topic, &confirmed).await;
         }

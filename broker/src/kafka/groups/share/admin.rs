@@ -5,6 +5,11 @@ use super::super::member_code;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::ServiceError;
+use crate::service::groups::members::share::describe_share_group;
+use crate::service::queue::share::admin::{
+    configure_share_group, delete_share_queues, reset_share_group, share_configuration,
+    share_offsets, topic_to_reset,
+};
 use pubsub_core::control::Extras;
 use pubsub_core::ids::{GroupId, Offset, TopicId, TopicPartition};
 use pubsub_core::kafka::Code;
@@ -85,7 +90,7 @@ impl Conversation {
 }
 
 async fn described(service: &Service, cx: &Context, name: &str) -> Result<Described, Code> {
-    let group = service.describe_share_group(cx, name).await;
+    let group = describe_share_group(service, cx, name).await;
     let group = group.map_err(|refused| member_code(&refused))?;
 
     let mut topics = BTreeMap::new();
@@ -103,7 +108,7 @@ async fn offsets(
     name: &str,
     wanted: Option<Named<()>>,
 ) -> OfGroup<Vec<(i32, Progress)>> {
-    let known = service.share_offsets(cx, &group_id(name)?).await;
+    let known = share_offsets(service, cx, &group_id(name)?).await;
     let known = known.map_err(|error| group_code(&error))?;
     let wanted = wanted.unwrap_or_else(|| named(service, cx, known.keys()));
 
@@ -157,7 +162,7 @@ async fn altered(
     let mut all = Vec::new();
     let mut starts = Vec::new();
     for (name, partitions) in topics {
-        let topic = service.topic_to_reset(cx, &name);
+        let topic = topic_to_reset(service, cx, &name);
         let mut own = Vec::new();
         let mut result = Vec::new();
         for (index, start) in partitions {
@@ -182,7 +187,7 @@ async fn altered(
         }
     }
 
-    let reset = service.reset_share_group(cx, &group, &starts).await;
+    let reset = reset_share_group(service, cx, &group, &starts).await;
     reset.map(|()| all).map_err(|error| group_code(&error))
 }
 
@@ -191,7 +196,7 @@ async fn deleted(service: &Service, cx: &Context, name: &str, names: Vec<String>
     let mut all = Vec::new();
     let mut topics = Vec::new();
     for name in names {
-        let topic = service.topic_to_reset(cx, &name);
+        let topic = topic_to_reset(service, cx, &name);
         all.push(OfTopic {
             name,
             id: topic.as_ref().ok().map(|topic| topic.id),
@@ -200,7 +205,7 @@ async fn deleted(service: &Service, cx: &Context, name: &str, names: Vec<String>
         topics.extend(topic);
     }
 
-    let deletion = service.delete_share_queues(cx, &group, &topics).await;
+    let deletion = delete_share_queues(service, cx, &group, &topics).await;
     deletion.map(|()| all).map_err(|error| group_code(&error))
 }
 
@@ -213,7 +218,7 @@ pub(in crate::kafka) async fn group_configs(
     let Ok(id) = GroupId::try_from(name) else {
         return Ok(Vec::new());
     };
-    match service.share_configuration(cx, &id).await {
+    match share_configuration(service, cx, &id).await {
         Ok(stored) => Ok(group::describe(&stored)),
         Err(error) if error.code() == ProblemCode::Forbidden => Ok(Vec::new()),
         Err(error) => Err(with_message(&error)),
@@ -230,7 +235,7 @@ pub(in crate::kafka) async fn alter_group_configs(
 ) -> Result<(), Refused> {
     let id = GroupId::try_from(name).map_err(|error| (Code::InvalidRequest, error.to_string()))?;
     let change = group::change(&extras)?;
-    let configured = service.configure_share_group(cx, &id, change, validate_only);
+    let configured = configure_share_group(service, cx, &id, change, validate_only);
     configured.await.map_err(|error| with_message(&error))
 }
 

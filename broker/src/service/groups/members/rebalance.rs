@@ -5,6 +5,7 @@
 use super::{Member, Refused};
 use crate::service::Service;
 use crate::service::context::Context;
+use crate::service::groups::members;
 use pubsub_core::group::kafka::{Generation, Join, Opaque, Share};
 use pubsub_core::group::requests::{self, Request};
 use pubsub_core::ids::{ConsumerId, GroupId};
@@ -20,69 +21,67 @@ pub(super) const PAUSES: (Duration, Duration) =
 /// only if the member is a consumer.
 pub(crate) type Given = (String, Opaque, Vec<(String, Vec<i32>)>);
 
-impl Service {
-    /// Joins the group, and waits until every other member has joined or the rebalance has timed
-    /// out.
-    pub(crate) async fn join_to_assign(
-        &self,
-        cx: &Context,
-        group: &str,
-        join: Join,
-    ) -> Result<Generation, Refused> {
-        let id = join.profile.id.clone();
-        let first = |group| requests::join_to_assign(group, join);
-        let again = |group| requests::await_join(group, id.clone());
-        self.await_reply(cx, group, first, again).await
-    }
+/// Joins the group, and waits until every other member has joined or the rebalance has timed
+/// out.
+pub(crate) async fn join_to_assign(
+    service: &Service,
+    cx: &Context,
+    group: &str,
+    join: Join,
+) -> Result<Generation, Refused> {
+    let id = join.profile.id.clone();
+    let first = |group| requests::join_to_assign(group, join);
+    let again = |group| requests::await_join(group, id.clone());
+    await_reply(service, cx, group, first, again).await
+}
 
-    /// Waits until the group leader has computed the assignment. Returns the protocol type, the
-    /// name of the assignor, and this member's part of the assignment.
-    pub(crate) async fn await_share(
-        &self,
-        cx: &Context,
-        member: &Member,
-        given: Vec<Given>,
-    ) -> Result<(String, String, Opaque), Refused> {
-        let (_, id) = member.authorized(cx)?;
-        // Keep only the topics that the caller may read. Otherwise a group leader could assign any
-        // topic to its group, and then see the group's lag in that topic.
-        let readable = |(name, indices): (String, Vec<i32>)| {
-            let topic = self.topic_to_read(cx, &name).ok();
-            let places = indices
-                .into_iter()
-                .filter_map(move |index| topic.as_ref()?.partition(index.cast_unsigned()).ok());
-            places.map(|at| (at.topic, at.partition))
-        };
-        let shares = given.into_iter().filter_map(|(to, bytes, topics)| {
-            let partitions = topics.into_iter().flat_map(readable).collect();
-            Some((ConsumerId::try_from(to).ok()?, Share { bytes, partitions }))
-        });
-        let shares = shares.collect();
+/// Waits until the group leader has computed the assignment. Returns the protocol type, the
+/// name of the assignor, and this member's part of the assignment.
+pub(crate) async fn await_share(
+    service: &Service,
+    cx: &Context,
+    member: &Member,
+    given: Vec<Given>,
+) -> Result<(String, String, Opaque), Refused> {
+    let (_, id) = member.authorized(cx)?;
+    // Keep only the topics that the caller may read. Otherwise a group leader could assign any
+    // topic to its group, and then see the group's lag in that topic.
+    let readable = |(name, indices): (String, Vec<i32>)| {
+        let topic = service.topic_to_read(cx, &name).ok();
+        let places = indices
+            .into_iter()
+            .filter_map(move |index| topic.as_ref()?.partition(index.cast_unsigned()).ok());
+        places.map(|at| (at.topic, at.partition))
+    };
+    let shares = given.into_iter().filter_map(|(to, bytes, topics)| {
+        let partitions = topics.into_iter().flat_map(readable).collect();
+        Some((ConsumerId::try_from(to).ok()?, Share { bytes, partitions }))
+    });
+    let shares = shares.collect();
 
-        let first = |group| requests::sync(group, id.clone(), member.generation, shares);
-        let again = |group| requests::sync(group, id.clone(), member.generation, Vec::new());
-        self.await_reply(cx, &member.group, first, again).await
-    }
+    let first = |group| requests::sync(group, id.clone(), member.generation, shares);
+    let again = |group| requests::sync(group, id.clone(), member.generation, Vec::new());
+    await_reply(service, cx, &member.group, first, again).await
+}
 
-    /// Sends the request built by `first` to the coordinator, and then polls with the request built
-    /// by `again` until a result is ready. The caller's grant is checked for every request. The
-    /// group's rebalance timeout limits the wait.
-    async fn await_reply<R>(
-        &self,
-        cx: &Context,
-        group: &str,
-        first: impl FnOnce(GroupId) -> Request<Option<R>>,
-        again: impl Fn(GroupId) -> Request<Option<R>>,
-    ) -> Result<R, Refused> {
-        let mut reply = self.coordinate(cx, group, first).await?;
-        let mut pause = PAUSES.0;
-        loop {
-            if let Some(reply) = reply {
-                return Ok(reply);
-            }
-            tokio::time::sleep(pause).await;
-            pause = PAUSES.1.min(pause * 2);
-            reply = self.coordinate(cx, group, &again).await?;
+/// Sends the request built by `first` to the coordinator, and then polls with the request built
+/// by `again` until a result is ready. The caller's grant is checked for every request. The
+/// group's rebalance timeout limits the wait.
+async fn await_reply<R>(
+    service: &Service,
+    cx: &Context,
+    group: &str,
+    first: impl FnOnce(GroupId) -> Request<Option<R>>,
+    again: impl Fn(GroupId) -> Request<Option<R>>,
+) -> Result<R, Refused> {
+    let mut reply = members::coordinate(service, cx, group, first).await?;
+    let mut pause = PAUSES.0;
+    loop {
+        if let Some(reply) = reply {
+            return Ok(reply);
         }
+        tokio::time::sleep(pause).await;
+        pause = PAUSES.1.min(pause * 2);
+        reply = members::coordinate(service, cx, group, &again).await?;
     }
 }

@@ -4,6 +4,8 @@
 use super::{Refused, forbidden_as};
 use crate::service::Service;
 use crate::service::context::Context;
+use crate::service::groups::members;
+use crate::service::groups::members::subscribed_topic;
 use crate::service::topics::Topic;
 use pubsub_core::group::kafka::{Assigned, Heartbeat, Subscription};
 use pubsub_core::group::{GroupError, requests};
@@ -15,68 +17,67 @@ use std::collections::BTreeMap;
 /// needed to match a name.
 const PATTERN_BYTES_MAX: usize = 256 << 10;
 
-impl Service {
-    /// Sends a member's heartbeat to the group's coordinator. A heartbeat may omit the parts of the
-    /// subscription that have not changed. `changed.0` is whether it includes the topic names, and
-    /// `changed.1` is whether it includes the pattern.
-    pub(crate) async fn consumer_heartbeat(
-        &self,
-        cx: &Context,
-        group: &str,
-        mut heartbeat: Heartbeat,
-        changed: (bool, bool),
-    ) -> Result<Assigned, Refused> {
-        if heartbeat.epoch > 0 && changed != (true, true) {
-            let id = heartbeat.profile.id.clone();
-            let stored = self
-                .coordinate(cx, group, |group| requests::subscription(group, id))
-                .await?;
-            let given = heartbeat.subscription;
-            heartbeat.subscription = Subscription {
-                names: if changed.0 { given.names } else { stored.names },
-                pattern: if changed.1 {
-                    given.pattern
-                } else {
-                    stored.pattern
-                },
-            };
-        }
-        if heartbeat.epoch >= 0 {
-            cx.may_use_group(group)
-                .map_err(forbidden_as(Refused::Forbidden))?;
-            heartbeat.topics = self.resolve_subscription(cx, &heartbeat.subscription)?;
-        }
-        self.coordinate(cx, group, |group| {
-            requests::consumer_heartbeat(group, heartbeat)
+/// Sends a member's heartbeat to the group's coordinator. A heartbeat may omit the parts of the
+/// subscription that have not changed. `changed.0` is whether it includes the topic names, and
+/// `changed.1` is whether it includes the pattern.
+pub(crate) async fn consumer_heartbeat(
+    service: &Service,
+    cx: &Context,
+    group: &str,
+    mut heartbeat: Heartbeat,
+    changed: (bool, bool),
+) -> Result<Assigned, Refused> {
+    if heartbeat.epoch > 0 && changed != (true, true) {
+        let id = heartbeat.profile.id.clone();
+        let stored = members::coordinate(service, cx, group, |group| {
+            requests::subscription(group, id)
         })
-        .await
+        .await?;
+        let given = heartbeat.subscription;
+        heartbeat.subscription = Subscription {
+            names: if changed.0 { given.names } else { stored.names },
+            pattern: if changed.1 {
+                given.pattern
+            } else {
+                stored.pattern
+            },
+        };
     }
+    if heartbeat.epoch >= 0 {
+        cx.may_use_group(group)
+            .map_err(forbidden_as(Refused::Forbidden))?;
+        heartbeat.topics = resolve_subscription(service, cx, &heartbeat.subscription)?;
+    }
+    members::coordinate(service, cx, group, |group| {
+        requests::consumer_heartbeat(group, heartbeat)
+    })
+    .await
+}
 
-    /// Returns the id and partition count of each topic in a subscription. The member must be
-    /// authorized for every topic that it lists by name. A pattern matches only topics that the
-    /// member may read.
-    fn resolve_subscription(
-        &self,
-        cx: &Context,
-        subscription: &Subscription,
-    ) -> Result<Vec<(TopicId, u32)>, Refused> {
-        let mut topics = BTreeMap::new();
-        let mut add =
-            |topic: Option<Topic>| topics.extend(topic.map(|topic| (topic.id, topic.partitions())));
-        for name in &subscription.names {
-            add(self.subscribed_topic(cx, name)?);
-        }
-        if !subscription.pattern.is_empty() {
-            let pattern = whole_names(&subscription.pattern)
-                .map_err(|error| Refused::Pattern(error.to_string()))?;
-            let image = self.broker.image().ok_or(GroupError::Unavailable)?;
-            let names = image.topics.values().map(|entry| entry.name.as_str());
-            names
-                .filter(|name| pattern.is_match(name) && cx.topic_permissions(name).read)
-                .for_each(|name| add(self.topic_to_read(cx, name).ok()));
-        }
-        Ok(topics.into_iter().collect())
+/// Returns the id and partition count of each topic in a subscription. The member must be
+/// authorized for every topic that it lists by name. A pattern matches only topics that the
+/// member may read.
+fn resolve_subscription(
+    service: &Service,
+    cx: &Context,
+    subscription: &Subscription,
+) -> Result<Vec<(TopicId, u32)>, Refused> {
+    let mut topics = BTreeMap::new();
+    let mut add =
+        |topic: Option<Topic>| topics.extend(topic.map(|topic| (topic.id, topic.partitions())));
+    for name in &subscription.names {
+        add(subscribed_topic(service, cx, name)?);
     }
+    if !subscription.pattern.is_empty() {
+        let pattern = whole_names(&subscription.pattern)
+            .map_err(|error| Refused::Pattern(error.to_string()))?;
+        let image = service.broker.image().ok_or(GroupError::Unavailable)?;
+        let names = image.topics.values().map(|entry| entry.name.as_str());
+        names
+            .filter(|name| pattern.is_match(name) && cx.topic_permissions(name).read)
+            .for_each(|name| add(service.topic_to_read(cx, name).ok()));
+    }
+    Ok(topics.into_iter().collect())
 }
 
 /// Compiles a client's regular expression, which must match a whole name.

@@ -68,67 +68,65 @@ pub(super) struct TopicProgress {
     stuck: Option<u32>,
 }
 
-impl Service {
-    /// Lists the groups that the caller may see. With `topic`, lists only the groups that read it,
-    /// and only their progress in it.
-    ///
-    /// # Errors
-    /// 401; 503 while this broker has no metadata.
-    pub(crate) async fn group_rows(
-        &self,
-        cx: &Context,
-        topic: Option<&str>,
-    ) -> ServiceResult<GroupRows> {
-        cx.is_authenticated()?;
-        let image = self.image().await?;
-        let (mut reports, groups_complete) = self.visible_groups(cx, &image).await;
+/// Lists the groups that the caller may see. With `topic`, lists only the groups that read it,
+/// and only their progress in it.
+///
+/// # Errors
+/// 401; 503 while this broker has no metadata.
+pub(crate) async fn group_rows(
+    service: &Service,
+    cx: &Context,
+    topic: Option<&str>,
+) -> ServiceResult<GroupRows> {
+    cx.is_authenticated()?;
+    let image = service.image().await?;
+    let (mut reports, groups_complete) = visible_groups(service, cx, &image).await;
 
-        if let Some(wanted) = topic {
-            for report in &mut reports {
-                report
-                    .topics
-                    .retain(|progress| name_of(&image, progress.topic) == Some(wanted));
-            }
-            reports.retain(|report| !report.topics.is_empty());
+    if let Some(wanted) = topic {
+        for report in &mut reports {
+            report
+                .topics
+                .retain(|progress| name_of(&image, progress.topic) == Some(wanted));
         }
-
-        let rows = reports.into_iter().map(|report| report.into_row(&image));
-        Ok(GroupRows {
-            groups: rows.collect(),
-            groups_complete,
-        })
+        reports.retain(|report| !report.topics.is_empty());
     }
 
-    /// Returns the groups that the caller may see, sorted by name and without the topics that the
-    /// caller may not see. Also returns whether every coordinator has reported.
-    pub(super) async fn visible_groups(
-        &self,
-        cx: &Context,
-        image: &Image,
-    ) -> (Vec<GroupReport>, bool) {
-        let coordinators: BTreeSet<BrokerId> = (0..GROUP_PARTITIONS)
-            .filter_map(|partition| coordinator(image, partition))
-            .collect();
-        let can_report = |id: &BrokerId| {
-            let entry = image.brokers.get(id);
-            *id == self.id || entry.is_some_and(|it| it.supports(Feature::GroupReports))
-        };
-        let asked = coordinators.into_iter().filter(can_report).collect();
-        let replies = self.survey(asked, GroupReports).await.into_values();
+    let rows = reports.into_iter().map(|report| report.into_row(&image));
+    Ok(GroupRows {
+        groups: rows.collect(),
+        groups_complete,
+    })
+}
 
-        let reported: BTreeMap<_, _> = replies.flat_map(Arc::unwrap_or_clone).collect();
-        let is_complete = (0..GROUP_PARTITIONS).all(|partition| reported.contains_key(&partition));
+/// Returns the groups that the caller may see, sorted by name and without the topics that the
+/// caller may not see. Also returns whether every coordinator has reported.
+pub(super) async fn visible_groups(
+    service: &Service,
+    cx: &Context,
+    image: &Image,
+) -> (Vec<GroupReport>, bool) {
+    let coordinators: BTreeSet<BrokerId> = (0..GROUP_PARTITIONS)
+        .filter_map(|partition| coordinator(image, partition))
+        .collect();
+    let can_report = |id: &BrokerId| {
+        let entry = image.brokers.get(id);
+        *id == service.id || entry.is_some_and(|it| it.supports(Feature::GroupReports))
+    };
+    let asked = coordinators.into_iter().filter(can_report).collect();
+    let replies = service.survey(asked, GroupReports).await.into_values();
 
-        let mut groups: Vec<GroupReport> = reported.into_values().flatten().collect();
-        groups.retain(|report| cx.lists_group(report.group.as_str()));
-        groups.sort_unstable_by(|one, other| one.group.cmp(&other.group));
-        for report in &mut groups {
-            report.topics.retain(|progress| {
-                name_of(image, progress.topic).is_some_and(|name| cx.lists_topic(name))
-            });
-        }
-        (groups, is_complete)
+    let reported: BTreeMap<_, _> = replies.flat_map(Arc::unwrap_or_clone).collect();
+    let is_complete = (0..GROUP_PARTITIONS).all(|partition| reported.contains_key(&partition));
+
+    let mut groups: Vec<GroupReport> = reported.into_values().flatten().collect();
+    groups.retain(|report| cx.lists_group(report.group.as_str()));
+    groups.sort_unstable_by(|one, other| one.group.cmp(&other.group));
+    for report in &mut groups {
+        report.topics.retain(|progress| {
+            name_of(image, progress.topic).is_some_and(|name| cx.lists_topic(name))
+        });
     }
+    (groups, is_complete)
 }
 
 /// Starts the task that summarizes the groups that `broker` coordinates.

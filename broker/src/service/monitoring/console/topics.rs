@@ -1,10 +1,10 @@
 //! The console's list of topics. The page sorts and searches it, so it has a short row for every
 //! topic. Sizes, offsets and groups each cost one request per broker.
 
-use crate::service::admin::rebalance::SIZES_MAX;
+use crate::service::admin::rebalance::{SIZES_MAX, sizes_by_broker};
 use crate::service::context::Context;
 use crate::service::error::ServiceResult;
-use crate::service::monitoring::console::groups::GroupReport;
+use crate::service::monitoring::console::groups::{GroupReport, visible_groups};
 use crate::service::{Service, mirror};
 use pubsub_core::control::image::{PartitionEntry, TopicEntry};
 use pubsub_core::control::rebalance::Sizes;
@@ -53,71 +53,69 @@ struct Reported {
     groups: BTreeMap<TopicId, Vec<GroupId>>,
 }
 
-impl Service {
-    /// Lists the topics that the caller may see.
-    ///
-    /// # Errors
-    /// 401; 503 while this broker has no metadata.
-    pub(crate) async fn topic_rows(&self, cx: &Context) -> ServiceResult<TopicRows> {
-        cx.is_authenticated()?;
-        let image = self.image().await?;
-        let mut topics: Vec<_> = cx.listed_topics(&image, false).collect();
-        topics.sort_unstable_by(|(_, one), (_, other)| one.name.cmp(&other.name));
+/// Lists the topics that the caller may see.
+///
+/// # Errors
+/// 401; 503 while this broker has no metadata.
+pub(crate) async fn topic_rows(service: &Service, cx: &Context) -> ServiceResult<TopicRows> {
+    cx.is_authenticated()?;
+    let image = service.image().await?;
+    let mut topics: Vec<_> = cx.listed_topics(&image, false).collect();
+    topics.sort_unstable_by(|(_, one), (_, other)| one.name.cmp(&other.name));
 
-        let mut partitions = BTreeSet::new();
-        for &(id, entry) in &topics {
-            partitions.extend(partitions_of(id, entry).map(|(at, _)| at));
-        }
-        let (sizes, ends, (groups, groups_complete)) = tokio::join!(
-            self.sizes_by_broker(&image),
-            self.broker.ends().of(partitions),
-            self.visible_groups(cx, &image),
-        );
-
-        let reported = Reported {
-            sizes,
-            ends,
-            groups: groups_by_topic(&groups),
-        };
-        let rows = topics
-            .into_iter()
-            .map(|(id, entry)| self.topic_row(id, entry, &reported, mirror::status(&image, id)));
-        Ok(TopicRows {
-            topics: rows.collect(),
-            groups_complete,
-        })
+    let mut partitions = BTreeSet::new();
+    for &(id, entry) in &topics {
+        partitions.extend(partitions_of(id, entry).map(|(at, _)| at));
     }
+    let (sizes, ends, (groups, groups_complete)) = tokio::join!(
+        sizes_by_broker(service, &image),
+        service.broker.ends().of(partitions),
+        visible_groups(service, cx, &image),
+    );
 
-    fn topic_row(
-        &self,
-        id: TopicId,
-        entry: &TopicEntry,
-        reported: &Reported,
-        mirror: Option<Status>,
-    ) -> TopicRow {
-        let partitions = || partitions_of(id, entry);
-        let without_leader = partitions()
-            .filter(|(at, partition)| self.reported_leader(*at, partition).is_none())
-            .count();
-        let under_replicated = partitions()
-            .filter(|(_, partition)| partition.isr.len() < partition.replicas.len())
-            .count();
-        let groups = reported.groups.get(&id).map_or(&[][..], Vec::as_slice);
+    let reported = Reported {
+        sizes,
+        ends,
+        groups: groups_by_topic(&groups),
+    };
+    let rows = topics
+        .into_iter()
+        .map(|(id, entry)| topic_row(service, id, entry, &reported, mirror::status(&image, id)));
+    Ok(TopicRows {
+        topics: rows.collect(),
+        groups_complete,
+    })
+}
 
-        TopicRow {
-            name: entry.name.clone(),
-            partitions: entry.partitions.len(),
-            replication_factor: entry.config.replication_factor,
-            without_leader,
-            under_replicated,
-            offsets: partitions().map(|(at, _)| reported.offsets(at)).sum(),
-            bytes: partitions()
-                .map(|(at, partition)| reported.bytes(at, partition))
-                .sum(),
-            group_count: groups.len(),
-            groups: groups.iter().take(GROUPS_NAMED_MAX).cloned().collect(),
-            mirror,
-        }
+fn topic_row(
+    service: &Service,
+    id: TopicId,
+    entry: &TopicEntry,
+    reported: &Reported,
+    mirror: Option<Status>,
+) -> TopicRow {
+    let partitions = || partitions_of(id, entry);
+    let without_leader = partitions()
+        .filter(|(at, partition)| service.reported_leader(*at, partition).is_none())
+        .count();
+    let under_replicated = partitions()
+        .filter(|(_, partition)| partition.isr.len() < partition.replicas.len())
+        .count();
+    let groups = reported.groups.get(&id).map_or(&[][..], Vec::as_slice);
+
+    TopicRow {
+        name: entry.name.clone(),
+        partitions: entry.partitions.len(),
+        replication_factor: entry.config.replication_factor,
+        without_leader,
+        under_replicated,
+        offsets: partitions().map(|(at, _)| reported.offsets(at)).sum(),
+        bytes: partitions()
+            .map(|(at, partition)| reported.bytes(at, partition))
+            .sum(),
+        group_count: groups.len(),
+        groups: groups.iter().take(GROUPS_NAMED_MAX).cloned().collect(),
+        mirror,
     }
 }
 

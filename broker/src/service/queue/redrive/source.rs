@@ -6,6 +6,7 @@ use crate::service::error::{ServiceError, ServiceResult, unavailable};
 use crate::service::groups::coordinator::coordinator_deadline;
 use crate::service::limits::memory::Lease;
 use crate::service::read::fetch::{Cursor, Reading, WAIT_MAX};
+use crate::service::read::offsets::leader_view;
 use crate::service::topics::Topic;
 use futures::{StreamExt, TryStreamExt};
 use pubsub_core::access::DEAD_LETTERS;
@@ -152,7 +153,8 @@ impl Source<'_> {
     pub(super) async fn acknowledged_ends(&self) -> ServiceResult<Vec<Offset>> {
         let mut views = Vec::new();
         for partition in 0..self.dead_letters.partitions() {
-            views.push(self.service.leader_view(
+            views.push(leader_view(
+                self.service,
                 &SYSTEM,
                 &self.dead_letters,
                 self.partition(partition),

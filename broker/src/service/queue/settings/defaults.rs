@@ -4,9 +4,10 @@ use super::{change, ends_of, require_levels};
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
-use crate::service::groups::patterns::refusal;
+use crate::service::groups::patterns::{allow_selectors, refusal};
 use crate::service::queue::dead_letters::principal_to_store;
 use crate::service::queue::selected::{NO_MATCH, queue_topics, warnings_of};
+use crate::service::queue::share::admin::may_configure_queues;
 use crate::service::topics::Topic;
 use futures::future::try_join_all;
 use pubsub_core::access::{Action, What};
@@ -37,7 +38,7 @@ pub(super) async fn configure(
         queue_topics(service, cx, &selector).await?.0
     };
     require_levels(service, request).await?;
-    service.allow_selectors().await?;
+    allow_selectors(service).await?;
 
     let mut targets = Vec::new();
     for topic in &topics {
@@ -134,7 +135,7 @@ async fn may_store(
         }
         Ok(())
     } else if is_configuration(selector, defaults) {
-        service.may_configure_queues(cx, group, defaults).await
+        may_configure_queues(service, cx, group, defaults).await
     } else {
         Err(forbidden)
     }

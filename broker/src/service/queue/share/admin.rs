@@ -5,6 +5,8 @@ use super::is_read_only;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, group as group_error, unavailable};
+use crate::service::queue::share::{allow_share_groups, start_share_queues};
+use crate::service::read::offsets::find_offset;
 use crate::service::topics::Topic;
 use pubsub_core::group::kafka::share::{Operation, configuration, in_effect};
 use pubsub_core::group::work::SettingsChange;
@@ -17,191 +19,185 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The offset of a group's first unfinished record in a partition, and its lag if that is known.
 pub(crate) type StartAndLag = (Offset, Option<u64>);
 
-impl Service {
-    /// Returns the Kafka configuration that a group's queues use. The group need not exist.
-    pub(crate) async fn share_configuration(
-        &self,
-        cx: &Context,
-        group: &GroupId,
-    ) -> ServiceResult<SettingsChange> {
-        cx.may_find_group(group.as_str())?;
-        let description = self.describe_if_any(group).await?;
-        let image = self.image().await?;
+/// Returns the Kafka configuration that a group's queues use. The group need not exist.
+pub(crate) async fn share_configuration(
+    service: &Service,
+    cx: &Context,
+    group: &GroupId,
+) -> ServiceResult<SettingsChange> {
+    cx.may_find_group(group.as_str())?;
+    let description = describe_if_any(service, group).await?;
+    let image = service.image().await?;
 
-        let mut queues = Vec::new();
-        for queue in &description.working_on {
-            if image.topics.contains_key(&queue.topic) {
-                queues.push(&queue.settings);
-            }
+    let mut queues = Vec::new();
+    for queue in &description.working_on {
+        if image.topics.contains_key(&queue.topic) {
+            queues.push(&queue.settings);
         }
-        Ok(in_effect(configuration(description.selectors), &queues))
+    }
+    Ok(in_effect(configuration(description.selectors), &queues))
+}
+
+/// Changes the settings of a group's present and future queues.
+pub(crate) async fn configure_share_group(
+    service: &Service,
+    cx: &Context,
+    group: &GroupId,
+    change: SettingsChange,
+    validate_only: bool,
+) -> ServiceResult<()> {
+    const ACTION: &str = "group.configure";
+    may_change_share_group(cx, ACTION, group).await?;
+    let allowed = may_configure_queues(service, cx, group, &change);
+    cx.audit_if_forbidden(ACTION, group.as_str(), allowed)
+        .await?;
+    if validate_only || change == SettingsChange::default() {
+        return Ok(());
     }
 
-    /// Changes the settings of a group's present and future queues.
-    pub(crate) async fn configure_share_group(
-        &self,
-        cx: &Context,
-        group: &GroupId,
-        change: SettingsChange,
-        validate_only: bool,
-    ) -> ServiceResult<()> {
-        const ACTION: &str = "group.configure";
-        self.may_change_share_group(cx, ACTION, group).await?;
-        let allowed = self.may_configure_queues(cx, group, &change);
-        cx.audit_if_forbidden(ACTION, group.as_str(), allowed)
-            .await?;
-        if validate_only || change == SettingsChange::default() {
-            return Ok(());
-        }
+    allow_share_groups(service).await?;
+    let operation = Operation::Configure(Box::new(change));
+    let request = requests::share_group(group.clone(), operation);
+    service.change_group(cx, ACTION, group, request).await?;
+    Ok(())
+}
 
-        self.allow_share_groups().await?;
-        let operation = Operation::Configure(Box::new(change));
-        let request = requests::share_group(group.clone(), operation);
-        self.change_group(cx, ACTION, group, request).await?;
-        Ok(())
+/// Returns a group's progress in the partitions that it has begun, and that the caller may see.
+pub(crate) async fn share_offsets(
+    service: &Service,
+    cx: &Context,
+    group: &GroupId,
+) -> ServiceResult<BTreeMap<TopicPartition, StartAndLag>> {
+    cx.may_describe_group(group.as_str())?;
+    let mut description = describe_if_any(service, group).await?;
+    let image = service.image().await?;
+    cx.hide_unseen(&mut description, &image);
+
+    let mut begun = BTreeSet::new();
+    for &(topic, partition, _) in &description.committed {
+        begun.insert(TopicPartition { topic, partition });
+    }
+    let mut places = description.places(&image);
+    places.retain(|at, _| begun.contains(at));
+    let ends = service.broker.ends().of_leaders(begun).await;
+
+    let progress = places.into_iter().map(|(at, standing)| {
+        let start = Offset::try_from(standing.committed.saturating_add(1)).unwrap_or(0);
+        (at, (start, ends.get(&at).map(|ends| standing.lag(ends))))
+    });
+    Ok(progress.collect())
+}
+
+/// Looks up a topic in which the caller may reset a group.
+pub(crate) fn topic_to_reset(service: &Service, cx: &Context, name: &str) -> ServiceResult<Topic> {
+    cx.may_skip_records(name)?;
+    service.topic_to_describe(cx, name)
+}
+
+/// Makes a share group without members start at the given offset of each partition, or at the
+/// nearest one in the log. Creates the group if necessary.
+pub(crate) async fn reset_share_group(
+    service: &Service,
+    cx: &Context,
+    group: &GroupId,
+    starts: &[(Topic, Vec<(u32, Offset)>)],
+) -> ServiceResult<()> {
+    const ACTION: &str = "group.reset";
+    may_change_share_group(cx, ACTION, group).await?;
+
+    let mut topics = Vec::new();
+    let mut positions = Vec::new();
+    for (topic, partitions) in starts {
+        cx.may_skip_records(topic.name.as_str())?;
+        topics.push(topic.clone());
+        for &(partition, start) in partitions {
+            let first = find_offset(service, topic, partition, Start::Earliest).await?;
+            let end = find_offset(service, topic, partition, Start::Latest).await?;
+            let next = i64::try_from(start.min(end).max(first)).unwrap_or(i64::MAX);
+            positions.push((topic.id, partition, next - 1));
+        }
+    }
+    if positions.is_empty() {
+        return Ok(());
     }
 
-    /// Returns a group's progress in the partitions that it has begun, and that the caller may see.
-    pub(crate) async fn share_offsets(
-        &self,
-        cx: &Context,
-        group: &GroupId,
-    ) -> ServiceResult<BTreeMap<TopicPartition, StartAndLag>> {
-        cx.may_describe_group(group.as_str())?;
-        let mut description = self.describe_if_any(group).await?;
-        let image = self.image().await?;
-        cx.hide_unseen(&mut description, &image);
+    if topics.iter().any(is_read_only) {
+        return Err(group_error(&GroupError::ReadOnly));
+    }
+    if !describe_if_any(service, group).await?.members.is_empty() {
+        return Err(group_error(&GroupError::NotEmpty));
+    }
+    if !start_share_queues(service, group, &topics)
+        .await?
+        .is_empty()
+    {
+        return Err(unavailable("a topic's offsets are not known yet"));
+    }
+    let request = requests::reset(group.clone(), positions);
+    service.change_group(cx, ACTION, group, request).await
+}
 
-        let mut begun = BTreeSet::new();
-        for &(topic, partition, _) in &description.committed {
-            begun.insert(TopicPartition { topic, partition });
-        }
-        let mut places = description.places(&image);
-        places.retain(|at, _| begun.contains(at));
-        let ends = self.broker.ends().of_leaders(begun).await;
+/// Removes topics from a share group without members.
+pub(crate) async fn delete_share_queues(
+    service: &Service,
+    cx: &Context,
+    group: &GroupId,
+    topics: &[Topic],
+) -> ServiceResult<()> {
+    const ACTION: &str = "group.delete_offsets";
+    may_change_share_group(cx, ACTION, group).await?;
 
-        let progress = places.into_iter().map(|(at, standing)| {
-            let start = Offset::try_from(standing.committed.saturating_add(1)).unwrap_or(0);
-            (at, (start, ends.get(&at).map(|ends| standing.lag(ends))))
-        });
-        Ok(progress.collect())
+    let mut ids = BTreeSet::new();
+    for topic in topics {
+        cx.may_skip_records(topic.name.as_str())?;
+        ids.insert(topic.id);
+    }
+    if ids.is_empty() {
+        return Ok(());
     }
 
-    /// Looks up a topic in which the caller may reset a group.
-    pub(crate) fn topic_to_reset(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
-        cx.may_skip_records(name)?;
-        self.topic_to_describe(cx, name)
+    allow_share_groups(service).await?;
+    let request = requests::share_group(group.clone(), Operation::DeleteQueues(ids));
+    service.change_group(cx, ACTION, group, request).await?;
+    Ok(())
+}
+
+async fn may_change_share_group(cx: &Context, action: &str, group: &GroupId) -> ServiceResult<()> {
+    let allowed = async { cx.may_manage_group(group.as_str()) };
+    cx.audit_if_forbidden(action, group.as_str(), allowed).await
+}
+
+/// Requires what changing the settings of each of the group's queues requires over HTTP.
+pub(in crate::service::queue) async fn may_configure_queues(
+    service: &Service,
+    cx: &Context,
+    group: &GroupId,
+    change: &SettingsChange,
+) -> ServiceResult<()> {
+    let description = describe_if_any(service, group).await?;
+    let image = service.image().await?;
+    if change.skips_records() {
+        cx.may_skip_retained(group, &image)?;
     }
 
-    /// Makes a share group without members start at the given offset of each partition, or at the
-    /// nearest one in the log. Creates the group if necessary.
-    pub(crate) async fn reset_share_group(
-        &self,
-        cx: &Context,
-        group: &GroupId,
-        starts: &[(Topic, Vec<(u32, Offset)>)],
-    ) -> ServiceResult<()> {
-        const ACTION: &str = "group.reset";
-        self.may_change_share_group(cx, ACTION, group).await?;
-
-        let mut topics = Vec::new();
-        let mut positions = Vec::new();
-        for (topic, partitions) in starts {
-            cx.may_skip_records(topic.name.as_str())?;
-            topics.push(topic.clone());
-            for &(partition, start) in partitions {
-                let first = self.find_offset(topic, partition, Start::Earliest).await?;
-                let end = self.find_offset(topic, partition, Start::Latest).await?;
-                let next = i64::try_from(start.min(end).max(first)).unwrap_or(i64::MAX);
-                positions.push((topic.id, partition, next - 1));
-            }
+    for queue in &description.working_on {
+        // The queue of a deleted topic keeps its settings for the next topic of that name.
+        let name = image.topics.get(&queue.topic).map(|entry| &entry.name);
+        if let Some(name) = name.or(queue.settings.topic_name.as_ref()) {
+            cx.may_configure(name.as_str(), change).map_err(|error| {
+                // The original message would reveal the topic's name.
+                let detail = "changing a group's settings needs a grant on each of its topics, \
+                    with read or manage if the settings skip records";
+                ServiceError::new(error.code(), detail)
+            })?;
         }
-        if positions.is_empty() {
-            return Ok(());
-        }
-
-        if topics.iter().any(is_read_only) {
-            return Err(group_error(&GroupError::ReadOnly));
-        }
-        if !self.describe_if_any(group).await?.members.is_empty() {
-            return Err(group_error(&GroupError::NotEmpty));
-        }
-        if !self.start_share_queues(group, &topics).await?.is_empty() {
-            return Err(unavailable("a topic's offsets are not known yet"));
-        }
-        let request = requests::reset(group.clone(), positions);
-        self.change_group(cx, ACTION, group, request).await
     }
+    Ok(())
+}
 
-    /// Removes topics from a share group without members.
-    pub(crate) async fn delete_share_queues(
-        &self,
-        cx: &Context,
-        group: &GroupId,
-        topics: &[Topic],
-    ) -> ServiceResult<()> {
-        const ACTION: &str = "group.delete_offsets";
-        self.may_change_share_group(cx, ACTION, group).await?;
-
-        let mut ids = BTreeSet::new();
-        for topic in topics {
-            cx.may_skip_records(topic.name.as_str())?;
-            ids.insert(topic.id);
-        }
-        if ids.is_empty() {
-            return Ok(());
-        }
-
-        self.allow_share_groups().await?;
-        let request = requests::share_group(group.clone(), Operation::DeleteQueues(ids));
-        self.change_group(cx, ACTION, group, request).await?;
-        Ok(())
-    }
-
-    async fn may_change_share_group(
-        &self,
-        cx: &Context,
-        action: &str,
-        group: &GroupId,
-    ) -> ServiceResult<()> {
-        let allowed = async { cx.may_manage_group(group.as_str()) };
-        cx.audit_if_forbidden(action, group.as_str(), allowed).await
-    }
-
-    /// Requires what changing the settings of each of the group's queues requires over HTTP.
-    pub(in crate::service::queue) async fn may_configure_queues(
-        &self,
-        cx: &Context,
-        group: &GroupId,
-        change: &SettingsChange,
-    ) -> ServiceResult<()> {
-        let description = self.describe_if_any(group).await?;
-        let image = self.image().await?;
-        if change.skips_records() {
-            cx.may_skip_retained(group, &image)?;
-        }
-
-        for queue in &description.working_on {
-            // The queue of a deleted topic keeps its settings for the next topic of that name.
-            let name = image.topics.get(&queue.topic).map(|entry| &entry.name);
-            if let Some(name) = name.or(queue.settings.topic_name.as_ref()) {
-                cx.may_configure(name.as_str(), change).map_err(|error| {
-                    // The original message would reveal the topic's name.
-                    let detail = "changing a group's settings needs a grant on each of its topics, \
-                        with read or manage if the settings skip records";
-                    ServiceError::new(error.code(), detail)
-                })?;
-            }
-        }
-        Ok(())
-    }
-
-    async fn describe_if_any(&self, group: &GroupId) -> ServiceResult<GroupDescription> {
-        match self.describe_group(group).await {
-            Err(error) if error.code() == ProblemCode::GroupNotFound => {
-                Ok(GroupDescription::default())
-            }
-            described => described,
-        }
+async fn describe_if_any(service: &Service, group: &GroupId) -> ServiceResult<GroupDescription> {
+    match service.describe_group(group).await {
+        Err(error) if error.code() == ProblemCode::GroupNotFound => Ok(GroupDescription::default()),
+        described => described,
     }
 }

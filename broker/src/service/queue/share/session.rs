@@ -3,13 +3,16 @@
 
 use super::super::{COORDINATOR_WAIT, UNREAD_PAUSE, next_wait_ms, no_result, receipts_of};
 use super::records::{self, Acquired};
-use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, invalid_name, unavailable};
 use crate::service::groups::patterns::refusal;
 use crate::service::limits::memory::Lease;
-use crate::service::read::fetch::session_pool::SessionMemory;
+use crate::service::queue::share::start_share_queues;
+use crate::service::read::fetch::session_pool::{
+    SessionMemory, reserve_fetch_session, resize_fetch_session,
+};
 use crate::service::topics::Topic;
+use crate::service::{Service, queue};
 use futures::future::join_all;
 use pubsub_core::Mono;
 use pubsub_core::group::kafka::share::session::{self, Fetch, Refusal, Request};
@@ -165,7 +168,7 @@ impl ShareConsumer {
         let group = GroupId::try_from(request.group.as_str())
             .map_err(|error| Failure::Service(invalid_name(&error, &["group"])))?;
         let state = session::ShareSession::new(request);
-        let memory = service.reserve_fetch_session(cx, state.bytes(0));
+        let memory = reserve_fetch_session(service, cx, state.bytes(0));
         Ok(Self {
             service: service.clone(),
             group,
@@ -183,7 +186,7 @@ impl ShareConsumer {
     /// Resizes the session's memory, so that it can hold `more` further records.
     fn reserve(&mut self, more: usize) -> bool {
         let bytes = self.state.bytes(more);
-        self.service.resize_fetch_session(&mut self.memory, bytes)
+        resize_fetch_session(&self.service, &mut self.memory, bytes)
     }
 
     /// Looks up a topic that the caller may read in the session's group.
@@ -218,7 +221,13 @@ impl ShareConsumer {
         let mut commits = Vec::new();
         for (topic, verdicts) in by_topic.values() {
             for part in with_reasons(verdicts.clone()) {
-                commits.push(self.service.work(topic, &self.group, part.clone(), None));
+                commits.push(queue::work(
+                    &self.service,
+                    topic,
+                    &self.group,
+                    part.clone(),
+                    None,
+                ));
                 parts.push((topic.id, part));
             }
         }
@@ -358,7 +367,7 @@ impl ShareConsumer {
     async fn start(&mut self, topics: &[Topic]) -> ServiceResult<()> {
         let mut new = topics.to_vec();
         new.retain(|topic| !self.started.contains(&topic.id));
-        let unstarted = self.service.start_share_queues(&self.group, &new).await?;
+        let unstarted = start_share_queues(&self.service, &self.group, &new).await?;
 
         let ids = topics.iter().map(|topic| topic.id);
         self.started = ids.filter(|id| !unstarted.contains(id)).collect();
@@ -506,7 +515,7 @@ async fn report(service: &Service, group: &GroupId, topic: TopicId, verdicts: Ve
     let Some(topic) = topic.filter(|_| verdicts.count() > 0) else {
         return;
     };
-    if let Err(error) = service.work(&topic, group, verdicts, None).await {
+    if let Err(error) = queue::work(service, &topic, group, verdicts, None).await {
         tracing::debug!(%group, topic = %topic.name, %error, "records of a share session could not \
             be returned to the queue; they will be redelivered after their timeout");
     }

@@ -46,7 +46,7 @@ impl Operation for Fetch {
         }
 
         if self.wait_ms > 0 {
-            service.await_change(&self).await;
+            await_change(service, &self).await;
         }
 
         let mut left = Limit {
@@ -57,7 +57,7 @@ impl Operation for Fetch {
         let mut heads = Vec::new();
         let mut batches = Vec::new();
         for (index, wanted) in self.partitions.iter().enumerate() {
-            let mut result = service.watermarks(wanted, &self).await;
+            let mut result = watermarks(service, wanted, &self).await;
             if let Ok(page) = &mut result
                 && left.bytes > 0
                 && page.from < page.readable_end
@@ -66,9 +66,7 @@ impl Operation for Fetch {
                     records: left.records,
                     bytes: left.bytes.min(wanted.bytes_max),
                 };
-                let read = service
-                    .read_page(&self, wanted.partition, page, limit)
-                    .await;
+                let read = read_page(service, &self, wanted.partition, page, limit).await;
 
                 let (page_records, _) = page.size();
                 let records = page_records.min(left.records);
@@ -96,184 +94,187 @@ impl Operation for Fetch {
     }
 }
 
-impl Service {
-    /// Returns whether the local replica is online, and `offset` is readable in it at the given
-    /// isolation level.
-    pub(super) fn has_readable(
-        &self,
-        at: TopicPartition,
-        offset: Offset,
-        isolation: Isolation,
-    ) -> bool {
-        self.broker
-            .view(at)
-            .is_some_and(|view| is_readable(&view.borrow(), offset, isolation))
-    }
+/// Returns whether the local replica is online, and `offset` is readable in it at the given
+/// isolation level.
+pub(super) fn has_readable(
+    service: &Service,
+    at: TopicPartition,
+    offset: Offset,
+    isolation: Isolation,
+) -> bool {
+    service
+        .broker
+        .view(at)
+        .is_some_and(|view| is_readable(&view.borrow(), offset, isolation))
+}
 
-    /// Waits until one of the partitions has new records, changes its leader epoch or goes offline.
-    /// Also returns when `fetch.wait_ms` has passed or this broker stops.
-    async fn await_change(&self, fetch: &Fetch) {
-        let changes = fetch.partitions.iter().map(async |wanted| {
-            let Some(mut view) = self.broker.view(wanted.partition) else {
-                return;
-            };
-
-            let leader_epoch = view.borrow().leader_epoch;
-            let changed = view.wait_for(|seen| {
-                let has_records = fetch.readable_end(seen) > wanted.from.max(seen.log_start);
-                has_records || seen.role == Role::Offline || seen.leader_epoch != leader_epoch
-            });
-
-            // An error means that the replica was removed. That should also end the wait, so the
-            // error is ignored.
-            let _ = changed.await;
-        });
-        let mut changes: FuturesUnordered<_> = changes.collect();
-
-        tokio::select! {
-            () = self.broker.stopping() => {}
-            _ = changes.next() => {}
-            () = tokio::time::sleep(Duration::from_millis(fetch.wait_ms)) => {}
-        }
-    }
-
-    /// Returns a page that contains the partition's watermarks but no records.
-    async fn watermarks(&self, wanted: &FetchPartition, fetch: &Fetch) -> ServiceResult<Page> {
-        let at = wanted.partition;
-        let from = wanted.from;
-
-        let image = fetch.waits_at_follower.then(|| self.broker.image());
-        let image = image.flatten();
-        let may_wait = |seen: &ReplicaView| {
-            let entry = image.as_ref().and_then(|image| image.partition(at));
-            entry.is_some_and(|entry| may_wait_at_follower(entry, self.id, seen, from))
+/// Waits until one of the partitions has new records, changes its leader epoch or goes offline.
+/// Also returns when `fetch.wait_ms` has passed or this broker stops.
+async fn await_change(service: &Service, fetch: &Fetch) {
+    let changes = fetch.partitions.iter().map(async |wanted| {
+        let Some(mut view) = service.broker.view(wanted.partition) else {
+            return;
         };
 
-        let page = self.broker.view(at).and_then(|view| {
-            let seen = view.borrow();
-            let may_serve = match seen.role {
-                Role::Leader => true,
-                Role::Follower => {
-                    !fetch.exact || is_readable(&seen, from, fetch.isolation) || may_wait(&seen)
-                }
-                Role::Offline => false,
-            };
-            may_serve.then(|| Page {
-                partition: at.partition,
-                from: from.max(seen.log_start),
-                batches: vec![],
-                log_start: seen.log_start,
-                readable_end: fetch.readable_end(&seen),
-                last_stable: seen.last_stable(),
-                high_watermark: seen.high_watermark,
-                aborted: vec![],
-                log_end: seen.log_end,
-                leader_epoch: seen.leader_epoch,
-                replica: self.id,
-            })
+        let leader_epoch = view.borrow().leader_epoch;
+        let changed = view.wait_for(|seen| {
+            let has_records = fetch.readable_end(seen) > wanted.from.max(seen.log_start);
+            has_records || seen.role == Role::Offline || seen.leader_epoch != leader_epoch
         });
-        let page = page.ok_or_else(|| nobody(at.partition))?;
 
-        // Confirm that this broker is still the leader before reporting that an offset is past the
-        // end of the log. A former leader may lack newer records, and its report would make the
-        // reader reset its offset unnecessarily.
-        let is_past_end = fetch.exact && from > page.log_end;
-        if is_past_end && !self.broker.leads(at, page.leader_epoch).await {
-            return Err(nobody(at.partition));
-        }
-        Ok(page)
+        // An error means that the replica was removed. That should also end the wait, so the
+        // error is ignored.
+        let _ = changed.await;
+    });
+    let mut changes: FuturesUnordered<_> = changes.collect();
+
+    tokio::select! {
+        () = service.broker.stopping() => {}
+        _ = changes.next() => {}
+        () = tokio::time::sleep(Duration::from_millis(fetch.wait_ms)) => {}
     }
+}
 
-    /// Reads records from the local replica into `page`, the fetch result for one partition. On
-    /// entry, the page holds the partition's offsets, such as the high watermark, but no records.
-    async fn read_page(
-        &self,
-        fetch: &Fetch,
-        at: TopicPartition,
-        page: &mut Page,
-        limit: Limit,
-    ) -> ServiceResult<()> {
-        // `view` shows which transactions were aborted, but only below its own readable end. It
-        // must therefore reach at least the page's readable end.
-        let view = self
-            .broker
-            .online_view(at)
-            .filter(|view| fetch.readable_end(view) >= page.readable_end);
-        let view = view.ok_or_else(|| nobody(at.partition))?;
+/// Returns a page that contains the partition's watermarks but no records.
+async fn watermarks(
+    service: &Service,
+    wanted: &FetchPartition,
+    fetch: &Fetch,
+) -> ServiceResult<Page> {
+    let at = wanted.partition;
+    let from = wanted.from;
 
-        let read = if fetch.exact {
-            self.read_stored(at, page, limit.bytes).await
-        } else {
-            self.read_plain(at, &view, page, limit).await
+    let image = fetch.waits_at_follower.then(|| service.broker.image());
+    let image = image.flatten();
+    let may_wait = |seen: &ReplicaView| {
+        let entry = image.as_ref().and_then(|image| image.partition(at));
+        entry.is_some_and(|entry| may_wait_at_follower(entry, service.id, seen, from))
+    };
+
+    let page = service.broker.view(at).and_then(|view| {
+        let seen = view.borrow();
+        let may_serve = match seen.role {
+            Role::Leader => true,
+            Role::Follower => {
+                !fetch.exact || is_readable(&seen, from, fetch.isolation) || may_wait(&seen)
+            }
+            Role::Offline => false,
         };
+        may_serve.then(|| Page {
+            partition: at.partition,
+            from: from.max(seen.log_start),
+            batches: vec![],
+            log_start: seen.log_start,
+            readable_end: fetch.readable_end(&seen),
+            last_stable: seen.last_stable(),
+            high_watermark: seen.high_watermark,
+            aborted: vec![],
+            log_end: seen.log_end,
+            leader_epoch: seen.leader_epoch,
+            replica: service.id,
+        })
+    });
+    let page = page.ok_or_else(|| nobody(at.partition))?;
 
-        if fetch.exact && fetch.isolation == Isolation::ReadCommitted {
-            page.aborted = Aborted::among(&page.batches, |batch| view.is_aborted(batch));
-        }
-        read.map_err(|error| unreadable(&error))
+    // Confirm that this broker is still the leader before reporting that an offset is past the
+    // end of the log. A former leader may lack newer records, and its report would make the
+    // reader reset its offset unnecessarily.
+    let is_past_end = fetch.exact && from > page.log_end;
+    if is_past_end && !service.broker.leads(at, page.leader_epoch).await {
+        return Err(nobody(at.partition));
     }
+    Ok(page)
+}
 
-    /// Fills `page`, the fetch result for one partition, with uncompressed batches.
-    async fn read_plain(
-        &self,
-        at: TopicPartition,
-        view: &ReplicaView,
-        page: &mut Page,
-        limit: Limit,
-    ) -> Result<(), StoreError> {
-        let store = &self.store;
+/// Reads records from the local replica into `page`, the fetch result for one partition. On
+/// entry, the page holds the partition's offsets, such as the high watermark, but no records.
+async fn read_page(
+    service: &Service,
+    fetch: &Fetch,
+    at: TopicPartition,
+    page: &mut Page,
+    limit: Limit,
+) -> ServiceResult<()> {
+    // `view` shows which transactions were aborted, but only below its own readable end. It
+    // must therefore reach at least the page's readable end.
+    let view = service
+        .broker
+        .online_view(at)
+        .filter(|view| fetch.readable_end(view) >= page.readable_end);
+    let view = view.ok_or_else(|| nobody(at.partition))?;
 
-        // The response holds at most `limit.records` records, and each record has its own offset.
-        // Read only that many offsets, to avoid reading batches that cannot be returned.
-        let end = page
-            .from
-            .saturating_add(limit.records)
-            .min(page.readable_end);
+    let read = if fetch.exact {
+        read_stored(service, at, page, limit.bytes).await
+    } else {
+        read_plain(service, at, &view, page, limit).await
+    };
+
+    if fetch.exact && fetch.isolation == Isolation::ReadCommitted {
+        page.aborted = Aborted::among(&page.batches, |batch| view.is_aborted(batch));
+    }
+    read.map_err(|error| unreadable(&error))
+}
+
+/// Fills `page`, the fetch result for one partition, with uncompressed batches.
+async fn read_plain(
+    service: &Service,
+    at: TopicPartition,
+    view: &ReplicaView,
+    page: &mut Page,
+    limit: Limit,
+) -> Result<(), StoreError> {
+    let store = &service.store;
+
+    // The response holds at most `limit.records` records, and each record has its own offset.
+    // Read only that many offsets, to avoid reading batches that cannot be returned.
+    let end = page
+        .from
+        .saturating_add(limit.records)
+        .min(page.readable_end);
+    page.batches = store
+        .read_visible(at, view, page.from..end, limit.bytes)
+        .await?;
+
+    if page.is_empty() && end < page.readable_end {
+        // All records in the range that was just read were aborted or removed by compaction.
+        // The next record may be far ahead, so search the rest of the log for it.
         page.batches = store
-            .read_visible(at, view, page.from..end, limit.bytes)
+            .read_visible(at, view, end..page.readable_end, 1)
             .await?;
-
-        if page.is_empty() && end < page.readable_end {
-            // All records in the range that was just read were aborted or removed by compaction.
-            // The next record may be far ahead, so search the rest of the log for it.
-            page.batches = store
-                .read_visible(at, view, end..page.readable_end, 1)
-                .await?;
-            page.from = page
-                .batches
-                .first()
-                .map_or(page.readable_end, Batch::base_offset);
-        }
-        Ok(())
+        page.from = page
+            .batches
+            .first()
+            .map_or(page.readable_end, Batch::base_offset);
     }
+    Ok(())
+}
 
-    /// Fills a page with batches as they are stored. Batches that compaction has emptied are
-    /// omitted, because some clients get stuck on an empty batch. The exception is a gap at the
-    /// end, as a restore or a mirror leaves it: without it, a consumer could never reach the end.
-    async fn read_stored(
-        &self,
-        at: TopicPartition,
-        page: &mut Page,
-        bytes: usize,
-    ) -> Result<(), StoreError> {
-        let store = &self.store;
+/// Fills a page with batches as they are stored. Batches that compaction has emptied are
+/// omitted, because some clients get stuck on an empty batch. The exception is a gap at the
+/// end, as a restore or a mirror leaves it: without it, a consumer could never reach the end.
+async fn read_stored(
+    service: &Service,
+    at: TopicPartition,
+    page: &mut Page,
+    bytes: usize,
+) -> Result<(), StoreError> {
+    let store = &service.store;
 
-        let mut from = page.from;
-        while page.batches.is_empty() && from < page.readable_end {
-            let mut batches = store.read(at, from, page.readable_end, bytes).await?;
-            let Some(end) = batches.last().map(Batch::end_offset) else {
-                break;
-            };
+    let mut from = page.from;
+    while page.batches.is_empty() && from < page.readable_end {
+        let mut batches = store.read(at, from, page.readable_end, bytes).await?;
+        let Some(end) = batches.last().map(Batch::end_offset) else {
+            break;
+        };
 
-            batches.retain(|batch| match batch.is_gap() {
-                true => batch.end_offset() == page.readable_end,
-                false => batch.end_offset() <= page.readable_end,
-            });
-            page.batches = batches;
-            from = end;
-        }
-        Ok(())
+        batches.retain(|batch| match batch.is_gap() {
+            true => batch.end_offset() == page.readable_end,
+            false => batch.end_offset() <= page.readable_end,
+        });
+        page.batches = batches;
+        from = end;
     }
+    Ok(())
 }
 
 fn is_readable(view: &ReplicaView, offset: Offset, isolation: Isolation) -> bool {

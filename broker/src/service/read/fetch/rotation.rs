@@ -11,6 +11,7 @@ mod stale;
 use super::{Cursor, Fetched, Patience, Reading, is_beyond, nobody};
 use crate::service::error::{ServiceError, ServiceResult, topic_not_found};
 use crate::service::limits::memory::{Lease, no_memory};
+use crate::service::read::fetch::{fetch_at, read_bytes};
 use crate::service::read::page::{Indexed, Page};
 use crate::service::router::attempts::PAUSE_MAX;
 use crate::service::topics::Topic;
@@ -363,7 +364,7 @@ impl Reading<'_> {
     /// Reserves memory for the response. Returns the lease and the size limit that it allows.
     async fn reserve(&self, slots: &[Slot], until: Instant) -> Option<(Lease, usize)> {
         let unread = slots.iter().filter(|slot| slot.may_have_more());
-        let batch_bytes = self.service.read_bytes(unread.map(|slot| slot.cursor.at));
+        let batch_bytes = read_bytes(self.service, unread.map(|slot| slot.cursor.at));
 
         let connection = self.cx.connection.as_ref();
         let memory = &self.service.memory;
@@ -410,8 +411,7 @@ impl Reading<'_> {
                     newest: self.newest,
                     ..self.watermarks_request(slots, share, Slot::next_offset)
                 };
-                self.service
-                    .fetch_at(share.replica, fetch, Patience::default())
+                fetch_at(self.service, share.replica, fetch, Patience::default())
             });
             let responses = join_all(probes).await;
 
@@ -438,10 +438,8 @@ impl Reading<'_> {
                 ..self.watermarks_request(slots, &share, after_known)
             };
             waits.push(async move {
-                let fetched = self
-                    .service
-                    .fetch_at(share.replica, fetch, Patience::default())
-                    .await;
+                let fetched =
+                    fetch_at(self.service, share.replica, fetch, Patience::default()).await;
                 (fetched, share)
             });
         }
@@ -577,7 +575,7 @@ impl Reading<'_> {
             newest: self.newest && probed_replica.is_none(),
             ..self.watermarks_request(slots, &share, Slot::next_offset)
         };
-        let fetched = self.service.fetch_at(share.replica, fetch, patience).await;
+        let fetched = fetch_at(self.service, share.replica, fetch, patience).await;
 
         let mut failed = Vec::new();
         for (index, result) in fetched {

@@ -54,30 +54,32 @@ impl SessionPool {
     }
 }
 
-impl Service {
-    /// Reserves memory for a fetch session. Returns `None` if the pool is full, or the caller's
-    /// tenant has reached its share.
-    pub(crate) fn reserve_fetch_session(
-        &self,
-        cx: &Context,
-        bytes: usize,
-    ) -> Option<SessionMemory> {
-        let image = self.broker.image();
-        let holder = image.and_then(|image| Holder::of(&cx.principal, &image));
-        self.fetch_sessions.reserve(holder.as_ref(), bytes)
-    }
+/// Reserves memory for a fetch session. Returns `None` if the pool is full, or the caller's
+/// tenant has reached its share.
+pub(crate) fn reserve_fetch_session(
+    service: &Service,
+    cx: &Context,
+    bytes: usize,
+) -> Option<SessionMemory> {
+    let image = service.broker.image();
+    let holder = image.and_then(|image| Holder::of(&cx.principal, &image));
+    service.fetch_sessions.reserve(holder.as_ref(), bytes)
+}
 
-    /// Changes the memory of a session. Returns whether it now has at least `bytes`.
-    pub(crate) fn resize_fetch_session(&self, memory: &mut SessionMemory, bytes: usize) -> bool {
-        memory.bytes == bytes || self.fetch_sessions.resize(memory, bytes)
-    }
+/// Changes the memory of a session. Returns whether it now has at least `bytes`.
+pub(crate) fn resize_fetch_session(
+    service: &Service,
+    memory: &mut SessionMemory,
+    bytes: usize,
+) -> bool {
+    memory.bytes == bytes || service.fetch_sessions.resize(memory, bytes)
+}
 
-    /// Sets the metrics of the pool.
-    pub(in crate::service) fn show_fetch_sessions(&self) {
-        let used = self.fetch_sessions.holdings().total();
-        let pools = &self.metrics.pools;
-        pools.set(Pool::FetchSessions, used, POOL_BYTES);
-    }
+/// Sets the metrics of the pool.
+pub(in crate::service) fn show_fetch_sessions(service: &Service) {
+    let used = service.fetch_sessions.holdings().total();
+    let pools = &service.metrics.pools;
+    pools.set(Pool::FetchSessions, used, POOL_BYTES);
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::groups::coordinator::coordinator_deadline;
 use crate::service::read::reader::{IN_FLIGHT_MAX, Identity, Joining, ReaderSession, instance};
+use crate::service::read::selection::select_topics;
 use crate::service::router::concurrency::concurrently;
 use crate::service::topics::Topic;
 use pubsub_core::group::{Joined, Reader, requests};
@@ -68,7 +69,7 @@ pub(crate) async fn unsubscribe(
 ) -> ServiceResult<UnsubscribedTopics> {
     let selector = selector(&request.topics, "body")?;
     cx.may_use_group(request.group_id.as_str())?;
-    let topics = service.select_topics(cx, &selector).await?.topics;
+    let topics = select_topics(service, cx, &selector).await?.topics;
 
     let until = coordinator_deadline();
     let mut leaves = Vec::new();

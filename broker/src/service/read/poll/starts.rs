@@ -3,8 +3,9 @@
 use super::Assignment;
 use super::members::join_each;
 use crate::service::error::ServiceResult;
-use crate::service::groups::{behind, check_end};
+use crate::service::groups::{behind, check_end, patterns};
 use crate::service::read::fetch::{Cursor, candidates, nobody};
+use crate::service::read::offsets::find_offset;
 use crate::service::read::reader::{IN_FLIGHT_MAX, ReaderSession, Rewind, without_offsets};
 use crate::service::router::concurrency::concurrently;
 use crate::service::topics::Topic;
@@ -123,10 +124,8 @@ impl SelectedReader<'_> {
         }
 
         let reader = &self.session.who.reader;
-        self.session
-            .service
-            .first_matches(self.session.cx, reader, self.selector, topics)
-            .await
+        let ReaderSession { service, cx, .. } = self.session;
+        patterns::first_matches(service, cx, reader, self.selector, topics).await
     }
 
     /// Joins the topics that the reader knows, and then the new ones. An instance that has been
@@ -194,10 +193,7 @@ impl SelectedReader<'_> {
             return Err(nobody(one.partition));
         }
 
-        let lookup = self
-            .session
-            .service
-            .find_offset(one.topic, one.partition, self.from);
+        let lookup = find_offset(self.session.service, one.topic, one.partition, self.from);
         let found = timeout_at(until, lookup).await;
         found.unwrap_or_else(|_| Err(nobody(one.partition)))
     }

@@ -5,7 +5,8 @@ use super::from_log::LastRead;
 use super::lanes::Lane;
 use super::{Event, Follower};
 use crate::service::error::ServiceResult;
-use crate::service::read::tails::{Joining, Subscription};
+use crate::service::read::selection::await_image_after;
+use crate::service::read::tails::{Joining, Subscription, subscribe_to_tail};
 use pubsub_core::group::stream::Commits;
 use pubsub_core::ids::Offset;
 use pubsub_core::quota::Rate;
@@ -65,7 +66,7 @@ impl Follower {
                 return timer.await;
             };
             let version = selected.version.unwrap_or_default();
-            Box::pin(self.service.await_image_after(version, until)).await;
+            Box::pin(await_image_after(&self.service, version, until)).await;
         };
         at_tail.may_have_records = tokio::select! {
             biased;
@@ -110,7 +111,7 @@ impl Follower {
                 waker: &waker,
                 encode: self.wanted.encode,
             };
-            match self.service.subscribe_to_tail(joining).await {
+            match subscribe_to_tail(&self.service, joining).await {
                 Some(subscription) => subscriptions.push(subscription),
                 None => break,
             }

@@ -5,6 +5,7 @@ use super::{Event, Follower};
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::read::fetch::rotation::Filled;
 use crate::service::read::fetch::{Cursor, beyond, is_beyond};
+use crate::service::read::offsets::{end_of, find_offset};
 use crate::service::read::reader::is_gone;
 use crate::service::topics::Topic;
 use futures::future::join_all;
@@ -94,10 +95,10 @@ impl Follower {
             // future records.
             Start::Offset(offset) if self.wanted.commits != Commits::Never => {
                 let at = topic.partition(partition)?;
-                let end = self.service.end_of(topic, at, |end| offset <= end);
+                let end = end_of(&self.service, topic, at, |end| offset <= end);
                 end.await?.min(offset)
             }
-            start => self.service.find_offset(topic, partition, start).await?,
+            start => find_offset(&self.service, topic, partition, start).await?,
         };
         Ok((offset, true))
     }
