@@ -61,26 +61,16 @@ async fn run(
     request: &RedriveRequest,
 ) -> ServiceResult<Redriven> {
     cx.may_publish(&request.topic)?;
-    let Located {
-        topic,
-        dead_letters,
-        ..
-    } = locate(service, cx, group, &request.topic).await?;
+    let Located { topic, source, .. } = locate(service, cx, group, &request.topic).await?;
     let selection = request.dead_letters.as_deref().map(selection).transpose()?;
-    let after = Position::parse(request.after.as_deref(), dead_letters.as_ref(), "body")?;
+    let dead_letters = source.as_ref().map(|source| &source.dead_letters);
+    let after = Position::parse(request.after.as_deref(), dead_letters, "body")?;
     check(service, &topic).await?;
 
     let mut totals = Redriven::new(group.as_str(), topic.name.as_str());
-    let Some(dead_letters) = dead_letters else {
+    let Some(source) = source else {
         totals.skipped = beyond(selection.as_ref(), &[]);
         return Ok(totals);
-    };
-    let source = Source {
-        service,
-        cx,
-        group,
-        topic,
-        dead_letters,
     };
 
     // A lagging replica, for example after a failover, could make the redrive stop before the

@@ -50,24 +50,13 @@ async fn run(
 ) -> ServiceResult<Discarded> {
     cx.may_manage_group(group.as_str())?;
     cx.may_skip_records(&request.topic)?;
-    let Located {
-        topic,
-        dead_letters,
-        ..
-    } = locate(service, cx, group, &request.topic).await?;
+    let Located { topic, source, .. } = locate(service, cx, group, &request.topic).await?;
     let selection = selection(&request.dead_letters)?;
 
     let mut result = Discarded::new(group.as_str(), topic.name.as_str());
-    let Some(dead_letters) = dead_letters else {
+    let Some(source) = source else {
         result.skipped = beyond(Some(&selection), &[]);
         return Ok(result);
-    };
-    let source = Source {
-        service,
-        cx,
-        group,
-        topic,
-        dead_letters,
     };
     let acknowledged = source.acknowledged_ends().await?;
     let bounds = source.bounds(&acknowledged).await?;

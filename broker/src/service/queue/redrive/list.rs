@@ -1,7 +1,7 @@
 //! Listing a queue's dead letters.
 
 use super::cursor::Position;
-use super::source::{Budget, Located, Source, locate};
+use super::source::{Budget, Located, locate};
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::ServiceResult;
@@ -59,9 +59,10 @@ pub(crate) async fn list(
     let Located {
         topic,
         dead_letter_name,
-        dead_letters,
+        source,
     } = locate(service, cx, group, &request.topic).await?;
-    let after = Position::parse(request.after.as_deref(), dead_letters.as_ref(), "query")?;
+    let dead_letters = source.as_ref().map(|source| &source.dead_letters);
+    let after = Position::parse(request.after.as_deref(), dead_letters, "query")?;
     let mut listing = Listing {
         topic: topic.name.clone(),
         dead_letter_topic: dead_letter_name,
@@ -70,17 +71,10 @@ pub(crate) async fn list(
         lease: Lease::default(),
         bytes: 0,
     };
-    let Some(dead_letters) = dead_letters else {
+    let Some(source) = source else {
         return Ok(listing);
     };
-    let mut position = after.unwrap_or_else(|| Position::start(&dead_letters));
-    let source = Source {
-        service,
-        cx,
-        group,
-        topic,
-        dead_letters,
-    };
+    let mut position = after.unwrap_or_else(|| Position::start(&source.dead_letters));
     let bounds = source.bounds(&[]).await?;
     // Fetch the offsets that are marked as redriven. If `Feature::Redrive` is not enabled yet,
     // nothing can have been redriven, so skip the request.

@@ -28,12 +28,11 @@ pub(super) const PARTITIONS_AT_ONCE: usize = 32;
 const REQUEST_TIME: Duration = Duration::from_secs(3);
 
 /// A queue's topic and its dead-letter topic.
-pub(super) struct Located {
+pub(super) struct Located<'a> {
     pub(super) topic: Topic,
     pub(super) dead_letter_name: String,
-    /// The dead-letter topic. It is `None` until the first dead letter is written, because the
-    /// topic is created on demand.
-    pub(super) dead_letters: Option<Topic>,
+    /// `None` until the first dead letter is written, because its topic is created on demand.
+    pub(super) source: Option<Source<'a>>,
 }
 
 /// Finds a queue's dead-letter topic.
@@ -41,12 +40,12 @@ pub(super) struct Located {
 /// # Errors
 /// Returns 401 or 403 unless the caller may read the topic, the group and the dead-letter topic.
 /// Returns 404 if the topic or the group does not exist.
-pub(super) async fn locate(
-    service: &Service,
-    cx: &Context,
-    group: &GroupId,
+pub(super) async fn locate<'a>(
+    service: &'a Service,
+    cx: &'a Context,
+    group: &'a GroupId,
     topic: &str,
-) -> ServiceResult<Located> {
+) -> ServiceResult<Located<'a>> {
     cx.may_consume(topic, Some(group))?;
     let topic = service.user_topic(cx, topic).await?;
 
@@ -61,15 +60,21 @@ pub(super) async fn locate(
         named.map_or_else(|| format!("{}{DEAD_LETTERS}", topic.name), String::from);
 
     cx.may_consume(&dead_letter_name, None)?;
-    let dead_letters = match service.topic(cx, &dead_letter_name).await {
-        Ok(found) => Some(found),
+    let source = match service.topic(cx, &dead_letter_name).await {
+        Ok(dead_letters) => Some(Source {
+            service,
+            cx,
+            group,
+            topic: topic.clone(),
+            dead_letters,
+        }),
         Err(error) if error.code() == ProblemCode::TopicNotFound => None,
         Err(error) => return Err(error),
     };
     Ok(Located {
         topic,
         dead_letter_name,
-        dead_letters,
+        source,
     })
 }
 
