@@ -515,17 +515,6 @@ impl Store {
         }
     }
 
-    /// Counts the stored batches that are not encrypted. If a storage key is configured, these
-    /// batches were written before the key was configured.
-    ///
-    /// # Errors
-    /// Fails if the store is closed or the data cannot be read, as [`Store::read`] does.
-    pub async fn plaintext_batches(&self) -> Result<u64, StoreError> {
-        self.readers
-            .with(|shared, sql| keys::count_batches(shared, sql, None, u64::MAX))
-            .await
-    }
-
     /// Returns whether new batches are encrypted.
     pub fn is_sealing(&self) -> bool {
         self.shared.sealer.is_sealing()

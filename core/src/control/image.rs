@@ -499,12 +499,6 @@ impl Image {
         let found = self.partitions().filter(move |(_, _, entry)| behind(entry));
         found.map(|(partition, topic, _)| (&topic.name, partition))
     }
-
-    /// Returns whether a broker leads any partition.
-    pub fn leads_any(&self, id: BrokerId) -> bool {
-        self.partitions()
-            .any(|(_, _, entry)| entry.leader == Some(id))
-    }
 }
 
 /// Computes an image's hash from the previous image's hash, the new epoch and version (`at`), and

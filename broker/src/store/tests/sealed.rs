@@ -29,8 +29,11 @@ async fn sealed_batches_open_only_with_their_key() {
         [batch(0, 2, 1), batch(2, 2, 1), batch(4, 1, 1)]
     );
     opened.store.drain(false).await;
+    let readers = &opened.store.readers;
+    let plaintext =
+        readers.with(|shared, sql| crate::store::keys::count_batches(shared, sql, None, u64::MAX));
     assert_eq!(
-        opened.store.plaintext_batches().await.unwrap(),
+        plaintext.await.unwrap(),
         0,
         "what was written before the key is encrypted too"
     );

@@ -138,7 +138,7 @@ fn leadership_does_not_return_to_a_replica_that_is_not_in_sync() {
     let mut cluster = Cluster::with_partitions(6);
     cluster.restart(1);
     cluster.run(90_000);
-    assert!(!cluster.image(3).leads_any(b(1)));
+    assert!(!leads_any(cluster.image(3), b(1)));
     cluster.rejoin();
     cluster.until_balanced(2_000);
 }
@@ -164,7 +164,7 @@ fn a_broker_leads_again_only_after_30_s_without_a_fault() {
         fault(&mut cluster);
         cluster.rejoin();
         cluster.run(29_000);
-        assert!(!cluster.image(3).leads_any(b(1)), "fault {index}");
+        assert!(!leads_any(cluster.image(3), b(1)), "fault {index}");
     }
     cluster.until_balanced(3_000);
 }
@@ -232,4 +232,10 @@ fn an_election_and_a_drain_wait_for_publishes_in_flight_but_not_for_ever() {
             "drain: {drain}"
         );
     }
+}
+
+fn leads_any(image: &Image, id: BrokerId) -> bool {
+    image
+        .partitions()
+        .any(|(_, _, entry)| entry.leader == Some(id))
 }
