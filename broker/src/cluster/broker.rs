@@ -412,11 +412,6 @@ impl Broker {
         &self.inner.ends
     }
 
-    /// Adds `records` to the metric of records that consumers have read.
-    pub(crate) fn count_read(&self, records: u64) {
-        self.inner.metrics.records_read.inc_by(records);
-    }
-
     /// Returns the current state of every replica on this broker.
     pub fn views(&self) -> BTreeMap<TopicPartition, ReplicaView> {
         self.inner.replicas.views()

@@ -49,6 +49,12 @@ use serde::Serialize;
 use tokio::time::Instant;
 use trace::Trace;
 
+/// Fills a result until its record is published.
+const UNPLACED: Placed = Placed {
+    partition: 0,
+    offset: 0,
+};
+
 /// Publishes one record, several, or a batch.
 #[utoipa::path(
     post, path = "/topics/{topic}/publish", tag = "publish",
@@ -299,21 +305,9 @@ impl Publish<'_> {
 
     async fn many(&self, records: Vec<NewRecord<'_>>) -> ServiceResult<Response> {
         self.check_places(|holds| records.iter().all(holds))?;
-        let mut results = vec![
-            Placed {
-                partition: 0,
-                offset: 0
-            };
-            records.len()
-        ];
+        let mut results = vec![UNPLACED; records.len()];
         let duplicate = self.shares(&records, 0, &mut results).await?;
-        let topic = self.topic.name.to_string();
-        Ok(axum::Json(PublishedMany {
-            topic,
-            results,
-            duplicate,
-        })
-        .into_response())
+        Ok(self.placed(results, duplicate))
     }
 
     /// Publishes the records of an NDJSON body. If they do not fit into one batch, they are
@@ -321,13 +315,7 @@ impl Publish<'_> {
     async fn lines(&self, lines: Lines<'_>) -> ServiceResult<Response> {
         self.check_places(|holds| lines.all(holds))?;
         self.check_repeatable(lines.batches())?;
-        let mut results = vec![
-            Placed {
-                partition: 0,
-                offset: 0
-            };
-            lines.count
-        ];
+        let mut results = vec![UNPLACED; lines.count];
         let mut done = 0;
         let mut duplicate = true;
         for records in lines.into_batches() {
@@ -338,13 +326,16 @@ impl Publish<'_> {
             })?;
             done += records.len();
         }
-        let topic = self.topic.name.to_string();
-        Ok(axum::Json(PublishedMany {
-            topic,
+        Ok(self.placed(results, duplicate))
+    }
+
+    fn placed(&self, results: Vec<Placed>, duplicate: bool) -> Response {
+        let body = PublishedMany {
+            topic: self.topic.name.to_string(),
             results,
             duplicate,
-        })
-        .into_response())
+        };
+        axum::Json(body).into_response()
     }
 
     /// Publishes records as one batch per partition, and stores their partitions and offsets in

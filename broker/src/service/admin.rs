@@ -510,11 +510,7 @@ fn validate(change: &Change) -> ServiceResult<()> {
     };
 
     match &**change {
-        TopicChange::Create { request, .. } => check_bounds(
-            request.partitions,
-            request.replication_factor,
-            request.min_isr,
-        )?,
+        TopicChange::Create { request, .. } => check_creation(request)?,
         TopicChange::Alter { settings, .. } => check_bounds(
             settings.partitions,
             settings.replication_factor,
@@ -623,7 +619,15 @@ pub(crate) fn changeable(name: String, place: &str) -> ServiceResult<TopicName> 
     Ok(name)
 }
 
-pub(crate) fn check_bounds(
+pub(crate) fn check_creation(request: &TopicCreation) -> ServiceResult<()> {
+    check_bounds(
+        request.partitions,
+        request.replication_factor,
+        request.min_isr,
+    )
+}
+
+fn check_bounds(
     partitions: Option<u32>,
     replication_factor: Option<u32>,
     min_isr: Option<u32>,

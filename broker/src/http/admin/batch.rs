@@ -4,7 +4,7 @@ use super::create::created;
 use super::{Admin, answer};
 use crate::http::serve::json::{AtMost, read_value};
 use crate::http::serve::{App, Whole};
-use crate::service::admin::{change_all, check_bounds, creation};
+use crate::service::admin::{change_all, check_creation, creation};
 use crate::service::error::{ServiceError, ServiceResult, refusal};
 use axum::extract::State;
 use axum::response::Response;
@@ -128,11 +128,7 @@ fn item(index: u32, value: Value) -> Item {
     let place = index.to_string();
     let read = || {
         let request: TopicCreation = read_value(value, &["body", "topics", &place])?;
-        check_bounds(
-            request.partitions,
-            request.replication_factor,
-            request.min_isr,
-        )?;
+        check_creation(&request)?;
         Ok(request)
     };
     Item {

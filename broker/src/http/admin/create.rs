@@ -6,7 +6,7 @@ use crate::http::serve::query::Query;
 use crate::http::serve::{App, Whole};
 use crate::service::admin;
 use crate::service::admin::describe::describe;
-use crate::service::admin::{check_bounds, creation};
+use crate::service::admin::{check_creation, creation};
 use crate::service::error::{ServiceResult, invalid_name, topic_not_found};
 use crate::service::groups::retention::retention_warnings;
 use axum::extract::State;
@@ -201,11 +201,7 @@ fn asked(whole: &Whole, mut query: Query<'_>) -> ServiceResult<TopicCreation> {
         }
     }
     query.finish()?;
-    check_bounds(
-        request.partitions,
-        request.replication_factor,
-        request.min_isr,
-    )?;
+    check_creation(&request)?;
     Ok(request)
 }
 

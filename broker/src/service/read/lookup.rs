@@ -237,7 +237,7 @@ impl Operation for ReadRecord {
             .records()
             .find(|record| record.offset == offset)
             .ok_or_else(|| replaced(at))?;
-        service.broker.count_read(1);
+        service.metrics.records_read.inc_by(1);
         if batch.count() == 1 {
             return Ok(WithBatches((), vec![batch.clone()]));
         }

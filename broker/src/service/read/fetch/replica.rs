@@ -70,7 +70,7 @@ impl Operation for Fetch {
 
                 let (page_records, _) = page.size();
                 let records = page_records.min(left.records);
-                service.broker.count_read(records);
+                service.metrics.records_read.inc_by(records);
                 left.records -= records;
                 left.bytes = left.bytes.saturating_sub(page.bytes());
 

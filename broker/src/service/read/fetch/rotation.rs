@@ -520,7 +520,10 @@ impl Reading<'_> {
                 && let Some(rest) = cached.continuing(page)
             {
                 let (records, _) = rest.size();
-                self.service.broker.count_read(records.min(space.records));
+                self.service
+                    .metrics
+                    .records_read
+                    .inc_by(records.min(space.records));
                 space.add(slot, rest);
             }
         }
