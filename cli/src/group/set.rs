@@ -18,9 +18,8 @@ use pubsub_core::limits::{
     WORK_RATE_PERIOD_MS_DEFAULT, WORK_RATE_PERIOD_MS_MAX,
 };
 use pubsub_core::selector::Selector;
-use pubsub_core::wire::work::{
-    BeginAt, DeadLetterMode, Multiplier, SelectorStatus, WorkSettings, WorkStatus,
-};
+use pubsub_core::wire::work::SelectorStatus;
+use pubsub_core::wire::work::{BeginAt, DeadLetterMode, Multiplier, WorkSettings, WorkStatus};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -80,9 +79,6 @@ pub(crate) struct SetArgs {
     /// Shorten each backoff delay by a random part of up to this percentage, from 0 to 100 [default: 0]
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(0..=100))]
     backoff_jitter: Option<u32>,
-    /// The shortest backoff delay
-    #[arg(long)]
-    backoff_floor_ms: Option<u32>,
     /// The dead-letter topic. `none` restores the default, which is the name in --topic followed by `.dead`
     #[arg(long, value_name = "TOPIC|none")]
     dead_letter_topic: Option<String>,
@@ -267,7 +263,6 @@ pub(super) async fn run(args: SetArgs) -> Result<(), Failure> {
     request.backoff_multiplier = args.backoff_multiplier;
     request.backoff_max_ms = args.backoff_max;
     request.backoff_jitter_percent = args.backoff_jitter;
-    request.backoff_floor_ms = args.backoff_floor_ms;
     (request.rate_limit, request.rate_period_ms) = args.rate_limit.unzip();
     if request == WorkSettings::new(args.topic.as_str()) {
         return Err(

@@ -151,9 +151,6 @@ pub struct SubscriptionSpec {
     #[serde(default)]
     #[schemars(range(max = 100))]
     pub backoff_jitter_percent: u32,
-    /// The shortest backoff delay.
-    #[serde(default)]
-    pub backoff_floor_ms: u32,
     /// Deliveries per ratePeriod, over all workers and partitions. 0 means no limit.
     #[serde(default)]
     #[schemars(range(max = 1_000_000))]
@@ -194,7 +191,6 @@ impl SubscriptionSpec {
         settings.backoff_multiplier = Some(multiplier);
         settings.backoff_max_ms = Some(delay_ms("backoffMax", &self.backoff_max)?);
         settings.backoff_jitter_percent = Some(self.backoff_jitter_percent);
-        settings.backoff_floor_ms = Some(self.backoff_floor_ms);
         settings.rate_limit = Some(self.rate_limit);
         settings.rate_period_ms = Some(delay_ms("ratePeriod", &self.rate_period)?);
         Ok(settings)

@@ -73,9 +73,6 @@ pub struct WorkSettings {
     /// Each backoff delay is shortened by a random part of up to this percentage, 0 to 100; default 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backoff_jitter_percent: Option<u32>,
-    /// The shortest backoff delay.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub backoff_floor_ms: Option<u32>,
     /// Deliveries per `rate_period_ms`, over all workers and partitions, at most 1000000; default 0, which means no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate_limit: Option<u32>,
@@ -151,7 +148,6 @@ plain_settings! {
     backoff_multiplier: level 8;
     backoff_max_ms: level 8, 0..=limits::WORK_DELAY_MS_MAX;
     backoff_jitter_percent: level 9, 0..=100;
-    backoff_floor_ms: level 9, 0..=60_000;
     rate_limit: level 9, 0..=limits::WORK_RATE_LIMIT_MAX.into();
     rate_period_ms: level 9, 1..=limits::WORK_RATE_PERIOD_MS_MAX;
 }
@@ -254,9 +250,6 @@ pub struct WorkStatus {
     /// Each backoff delay is shortened by a random part of up to this percentage.
     #[serde(default)]
     pub backoff_jitter_percent: u32,
-    /// The shortest backoff delay.
-    #[serde(default)]
-    pub backoff_floor_ms: u32,
     /// Deliveries per `rate_period_ms`; 0 means no limit.
     #[serde(default)]
     pub rate_limit: u32,
@@ -321,7 +314,6 @@ impl WorkStatus {
             backoff_multiplier: backoff.multiplier,
             backoff_max_ms: backoff.max_ms,
             backoff_jitter_percent: 0,
-            backoff_floor_ms: 0,
             rate_limit: 0,
             rate_period_ms: WORK_RATE_PERIOD_MS_DEFAULT,
             blocked: None,

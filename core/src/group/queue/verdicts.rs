@@ -50,8 +50,7 @@ fn part_of(whole_ms: u64, seed: u64) -> u64 {
 fn backoff_ms(settings: &Settings, open: &Open) -> u64 {
     let delay_ms = settings.backoff.delay_ms(open.attempt);
     let percent = settings.jitter_percent.min(100);
-    let delay_ms = delay_ms - part_of(delay_ms * u64::from(percent) / 100, open.delivery);
-    delay_ms.max(settings.floor_ms.into())
+    delay_ms - part_of(delay_ms * u64::from(percent) / 100, open.delivery)
 }
 
 impl Queue {

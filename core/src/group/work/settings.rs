@@ -54,8 +54,6 @@ pub struct Settings {
     /// The largest part by which a backoff delay is shortened, in percent.
     #[serde(skip_serializing_if = "is_zero")]
     pub jitter_percent: u32,
-    #[serde(skip_serializing_if = "is_zero")]
-    pub floor_ms: u32,
     #[serde(skip_serializing_if = "RateLimit::is_default")]
     pub rate: RateLimit,
 }
@@ -104,7 +102,6 @@ impl Default for Settings {
             max_in_flight: 0,
             backoff: Backoff::default(),
             jitter_percent: 0,
-            floor_ms: 0,
             rate: RateLimit::default(),
         }
     }
@@ -132,8 +129,6 @@ pub struct SettingsChange {
     pub backoff_multiplier: Option<Multiplier>,
     pub backoff_max_ms: Option<u64>,
     pub backoff_jitter_percent: Option<u32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub backoff_floor_ms: Option<u32>,
     pub rate_limit: Option<u32>,
     pub rate_period_ms: Option<u64>,
 }
@@ -186,7 +181,6 @@ plain_settings! {
     backoff_multiplier => backoff.multiplier;
     backoff_max_ms => backoff.max_ms;
     backoff_jitter_percent => jitter_percent;
-    backoff_floor_ms => floor_ms;
     rate_limit => rate.jobs;
     rate_period_ms => rate.period_ms;
 }
