@@ -385,6 +385,9 @@ impl Run {
             let found = match event {
                 Err(_) if !self.was_calm && reconnections < RECONNECTIONS_MAX => {
                     reconnections += 1;
+                    // A stopping broker ends every stream at once, and says when to come back.
+                    let pause = std::time::Duration::from_millis(stream.retry_ms.unwrap_or(0));
+                    tokio::time::sleep(pause).await;
                     stream = self.open_stream(reader, path).await?;
                     continue;
                 }
