@@ -14,6 +14,7 @@ mod missing;
 mod origin;
 mod outage;
 mod partition;
+mod pending;
 mod prune;
 mod records;
 mod s3;
@@ -42,6 +43,7 @@ use destination::Destination;
 use format::{
     FORMAT_CHUNKED, FORMAT_CHUNKED_EXTENDED, FORMAT_STORED, is_extended_queue, is_extended_topic,
 };
+use futures::future::OptionFuture;
 use indicatif::{HumanBytes, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use manifest::{at_path, now};
 use outage::Outage;
@@ -329,9 +331,8 @@ async fn replace(
     }
     manifest.move_up(dir, RETRY_DIR)?;
 
-    // The errors are ignored, because a leftover file only takes up space.
     for stored in earlier.files() {
-        let _ = std::fs::remove_file(dir.join(stored.file));
+        Destination::Directory(dir).discard(stored.file);
     }
     warn_of_omissions(&manifest);
     args.output.print(&manifest, shown);
@@ -347,8 +348,9 @@ async fn save(
     quiet: bool,
 ) -> Result<(), Failure> {
     let client = outage.client;
+    let mut pending = None;
     if manifest.version != FORMAT_PLAIN && !manifest.state_saved {
-        state::save(outage, to, manifest).await?;
+        pending = Some(state::save(outage, to, manifest).await?);
     }
     warn_of_transactions(client, manifest).await;
     let bar = progress(
@@ -356,9 +358,17 @@ async fn save(
         None,
         "{spinner} {pos} records saved, {per_sec}, {elapsed}",
     );
-    let saved = records::save(outage, to, manifest, &bar).await;
+    let following = OptionFuture::from(pending.as_mut().map(|it| it.follow(outage)));
+    let saved = tokio::select! {
+        saved = records::save(outage, to, manifest, &bar) => saved,
+        Some(never) = following => match never {},
+    };
     bar.finish_and_clear();
-    leave_out_replaced(client, manifest, &saved?).await?;
+    let unavailable = saved?;
+    if let Some(pending) = pending {
+        pending.finish(outage, to, manifest).await?;
+    }
+    leave_out_replaced(client, manifest, &unavailable).await?;
     if !manifest.is_complete() {
         manifest.mark_incomplete();
     }

@@ -17,7 +17,8 @@
 use super::manifest::Manifest;
 use super::outage::Outage;
 use super::partition::Source;
-use super::spool::{Location, Spool};
+use super::pending::{DELIVERY_WAIT, POLL_PAUSE, Pending, Stored, Waiting, identity};
+use super::spool::Spool;
 use crate::exit::Failure;
 use futures::StreamExt;
 use pubsub_client::backup::Backup;
@@ -28,7 +29,7 @@ use pubsub_core::ids::Offset;
 use pubsub_core::limits::DELAY_TOPIC;
 use pubsub_core::wire::admin::Partitioner;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+
 use tokio::time::Instant;
 
 /// Maximum number of partitions whose end is requested concurrently.
@@ -37,53 +38,18 @@ const ENDS_AT_ONCE: usize = 32;
 /// due for. The lookup is repeated if the internal delay topic was trimmed before the backup had
 /// read the trimmed records.
 const ATTEMPTS_MAX: u32 = 5;
-/// How long a backup waits for in-flight deliveries of delayed records to finish. After this time,
-/// the records are saved as pending. A record that is also in the saved part of its target
-/// partition is then restored twice.
-const DELIVERY_WAIT: Duration = Duration::from_secs(5);
-const POLL_PAUSE: Duration = Duration::from_millis(20);
-
-/// A batch of delayed records whose content is held in the spool (the backup's temporary storage).
-pub(super) struct Waiting {
-    /// The topic's index in the manifest.
-    pub(super) topic: usize,
-    partition: u32,
-    due_ms: i64,
-    /// The partition count under which the records were published, if keys chose their partition
-    /// and the topic has grown since. Otherwise `u32::MAX`.
-    outgrown_count: u32,
-    pub(super) place: Location,
-    pub(super) records: u32,
-}
-
-/// A batch of delayed records as the internal topic stores it.
-struct Stored {
-    topic: usize,
-    partition: u32,
-    /// The entries that are saved for this batch. There are several if the topic has gained
-    /// partitions, and the batch's keys now belong to more than one.
-    entries: Vec<Waiting>,
-    /// Whether the delivery of this batch to its target partition has begun and has not finished
-    /// yet.
-    is_claimed: bool,
-    /// Whether the batch was delivered at or above the backup's end offset for its target
-    /// partition. Such a batch is not in the saved part of the partition, so it is saved as
-    /// pending.
-    is_after_end: bool,
-}
 
 /// The end offsets of the target partitions, by topic index and partition; `None` if the lookup
 /// failed.
 type Ends = BTreeMap<(usize, u32), Option<Offset>>;
 
 /// Copies the delayed records into `spool`, the backup's temporary storage. For each partition that
-/// the records are due for, stores in the manifest the offset up to which it must be saved. Returns
-/// the pending batches, sorted by topic, partition and due time.
-pub(super) async fn collect(
+/// the records are due for, stores in the manifest the offset up to which it must be saved.
+pub(super) async fn collect<'a>(
     outage: &Outage<'_>,
     manifest: &mut Manifest,
-    spool: &mut Spool<'_>,
-) -> Result<Vec<Waiting>, Failure> {
+    mut spool: Spool<'a>,
+) -> Result<Pending<'a>, Failure> {
     let topics: BTreeMap<_, _> = manifest
         .topics
         .iter()
@@ -107,11 +73,11 @@ pub(super) async fn collect(
         ends: Ends::new(),
     };
     for attempt in 1..=ATTEMPTS_MAX {
-        reader.read_to_end(spool).await?;
+        reader.read_to_end(&mut spool).await?;
         reader.ends = ends(outage, manifest, &reader.by_id).await;
         if reader.ends.is_empty()
             || attempt == ATTEMPTS_MAX
-            || reader.await_deliveries(spool).await?
+            || reader.await_deliveries(&mut spool).await?
         {
             break;
         }
@@ -122,18 +88,15 @@ pub(super) async fn collect(
             "the delayed records in partition {partition} of {DELAY_TOPIC}"
         ));
     }
-    for ((index, partition), end) in reader.ends {
+    for ((index, partition), end) in std::mem::take(&mut reader.ends) {
         let topic = &mut manifest.topics[index];
         topic.partitions = topic.partitions.max(partition + 1);
         topic.ends.extend(end.map(|end| (partition, end)));
     }
 
-    let stored = reader.by_id.into_values();
-    let mut waiting: Vec<_> = stored.flat_map(|one| one.entries).collect();
-    // The sort is stable, so records with the same due time keep their order. Among them,
-    // those that were published under a lower partition count are older.
-    waiting.sort_by_key(|one: &Waiting| (one.topic, one.partition, one.due_ms, one.outgrown_count));
-    Ok(waiting)
+    let mut cursors = reader.cursors.clone();
+    cursors.retain(|cursor| reader.has_records_in(split_cursor(*cursor).0));
+    Ok(Pending::new(spool, cursors, reader.by_id))
 }
 
 /// Adds a batch to the spool, under the partitions to which its records would be delivered now.
@@ -264,7 +227,9 @@ impl Reader<'_> {
                         topic,
                         partition,
                         entries: spool_batch(spool, topic, added, self.layouts[topic]).await?,
+                        identity: identity(added),
                         is_claimed: false,
+                        delivered_at: None,
                         is_after_end: false,
                     };
                     self.by_id.insert(added.id, one);
@@ -300,7 +265,7 @@ impl Reader<'_> {
             .get(&(one.topic, one.partition))
             .copied()
             .flatten();
-        one.is_claimed = offset.is_none();
+        one.note_delivery(offset);
         one.is_after_end |= offset.zip(end).is_some_and(|(offset, end)| offset >= end);
 
         // Keys chose other partitions, at unknown offsets. Those partitions may have an end offset

@@ -33,6 +33,14 @@ impl<'a> Destination<'a> {
         matches!(self, Self::Bucket(upload) if upload.bucket.has_failed())
     }
 
+    /// Removes a file that the stored manifest does not list. In a bucket, pruning does that.
+    pub(super) fn discard(self, file: &Path) {
+        if let Self::Directory(dir) = self {
+            // The error is ignored, because a leftover file only takes up space.
+            let _ = std::fs::remove_file(dir.join(file));
+        }
+    }
+
     /// Starts a file of JSON lines.
     pub(super) fn lines(self, file: PathBuf) -> Result<LineWriter<'a>, Failure> {
         let to = match self {

@@ -8,10 +8,11 @@ use crate::exit::Failure;
 use pubsub_core::backup::chunks::{Chunk, Extent};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Maximum number of bytes that are kept in memory, and that are read back at a time.
 pub(super) const SPOOL_BYTES: usize = 32 << 20;
+const FILE: &str = "delayed.tmp";
 
 /// The location of an entry in the spool.
 #[derive(Clone, Copy)]
@@ -45,13 +46,15 @@ impl<'a> Spool<'a> {
     pub(super) fn create(to: Destination<'a>) -> Result<Self, Failure> {
         let backing = match to {
             Destination::Directory(dir) => {
-                let path = dir.join("delayed.tmp");
+                let path = dir.join(FILE);
                 let file = File::options()
                     .read(true)
                     .write(true)
                     .create(true)
                     .truncate(true)
                     .open(&path);
+                // The open file stays usable, and an interrupted backup does not leave it behind.
+                to.discard(Path::new(FILE));
                 Backing::File {
                     file: file.map_err(|error| at_path("create", &path, &error))?,
                     path,
@@ -137,9 +140,7 @@ impl<'a> Spool<'a> {
 
     pub(super) async fn remove(self) -> Result<(), Failure> {
         match self.backing {
-            Backing::File { path, .. } => {
-                std::fs::remove_file(&path).map_err(|error| at_path("remove", &path, &error))
-            }
+            Backing::File { .. } => Ok(()),
             Backing::Bucket {
                 upload, spilled, ..
             } => {

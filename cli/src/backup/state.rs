@@ -1,7 +1,7 @@
 //! Saves everything other than records and settings: grants, tenants, consumer progress and delayed
 //! records.
 
-use super::delayed::{Waiting, collect};
+use super::delayed::collect;
 use super::destination::Destination;
 use super::format::{
     is_extended_grant, is_extended_progress, is_extended_tenant, is_extended_topic,
@@ -9,7 +9,8 @@ use super::format::{
 use super::manifest::{Manifest, SavedTopic};
 use super::outage::Outage;
 use super::partition::Source;
-use super::spool::{SPOOL_BYTES, Spool};
+use super::pending::Pending;
+use super::spool::Spool;
 use crate::exit::Failure;
 use pubsub_client::Client;
 use pubsub_client::backup::Backup;
@@ -20,11 +21,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Saves consumer progress and delayed records to files in the backup, and lists those files in the
 /// manifest. Does the same for grants and tenants if the backup includes grants.
-pub(super) async fn save(
+pub(super) async fn save<'a>(
     outage: &Outage<'_>,
-    to: Destination<'_>,
+    to: Destination<'a>,
     manifest: &mut Manifest,
-) -> Result<(), Failure> {
+) -> Result<Pending<'a>, Failure> {
     let client = outage.client;
     if manifest.with_grants {
         let admin = client.admin();
@@ -47,11 +48,11 @@ pub(super) async fn save(
     if manifest.selected.is_empty() {
         add_new_topics(client, manifest, |_| true).await?;
     }
-    let mut spool = Spool::create(to)?;
-    let waiting = collect(outage, manifest, &mut spool).await;
-    let waiting = waiting.map_err(|failure| failure.about("delayed records"))?;
-    write_delayed(to, &mut manifest.topics, &waiting, &spool).await?;
-    spool.remove().await?;
+    let pending = collect(outage, manifest, Spool::create(to)?).await;
+    let pending = pending.map_err(|failure| failure.about("delayed records"))?;
+    pending
+        .write(to, &mut manifest.topics, "delayed.jsonl")
+        .await?;
 
     let mut is_extended = false;
     for topic in &mut manifest.topics {
@@ -64,7 +65,8 @@ pub(super) async fn save(
     }
 
     manifest.state_saved = true;
-    to.save_progress(manifest)
+    to.save_progress(manifest)?;
+    Ok(pending)
 }
 
 /// Returns how far each group, and each consumer without a group, has processed each partition. The
@@ -119,37 +121,6 @@ pub(super) async fn add_new_topics(
         if !end.is_err_and(|error| error.problem_code() == Some(ProblemCode::Forbidden)) {
             manifest.topics.push(topic);
         }
-    }
-    Ok(())
-}
-
-async fn write_delayed(
-    to: Destination<'_>,
-    topics: &mut [SavedTopic],
-    waiting: &[Waiting],
-    spool: &Spool<'_>,
-) -> Result<(), Failure> {
-    let mut unread = waiting.iter().map(|one| one.place).peekable();
-    let mut lines = Vec::new().into_iter();
-    for of_topic in waiting.chunk_by(|one, next| one.topic == next.topic) {
-        let topic = &mut topics[of_topic[0].topic];
-        let mut writer = to.lines(topic.file("delayed.jsonl"))?;
-        for _ in of_topic {
-            if lines.len() == 0 {
-                let mut places = Vec::new();
-                let mut bytes = 0;
-                while let Some(place) = unread.next_if(|_| bytes < SPOOL_BYTES) {
-                    bytes += place.length;
-                    places.push(place);
-                }
-                lines = spool.read(&places).await?.into_iter();
-            }
-            writer
-                .write(lines.next().expect("one line was read for each entry"))
-                .await?;
-        }
-        topic.delayed = Some(writer.finish().await?);
-        topic.delayed_records = Some(of_topic.iter().map(|one| u64::from(one.records)).sum());
     }
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Backups in a real S3 server. Every command runs with a cleared environment, to which the test
 //! adds a loopback endpoint and its own credentials.
 
+mod deliveries;
 mod faults;
 mod increments;
 mod partial;

@@ -33,7 +33,7 @@ async fn committed(world: &World, topic: &str) -> Value {
 }
 
 /// Backs up through a proxy that fails the requests whose URI satisfies `is_down`.
-async fn back_up_without(
+pub(super) async fn back_up_without(
     world: &World,
     arguments: &str,
     is_down: impl Fn(&str) -> bool + Clone + Send + Sync + 'static,
