@@ -82,7 +82,7 @@ pub fn cli_main(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
         .build()?;
     let ended = runtime.block_on(async {
         let running = start(config).await?;
-        let signal = shutdown::signal(stop_on_stdin_eof);
+        let signal = pubsub_client::stop::requested(stop_on_stdin_eof)?;
         let ended = tokio::select! {
             reason = signal => {
                 tracing::info!(reason, "stopping");

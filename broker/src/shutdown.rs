@@ -1,9 +1,8 @@
 //! Spawning critical tasks, detecting when one exits, and shutting all of them down in order.
 
-use crate::cluster::DependencyEnded;
 use crate::cluster::broker::Broker;
 use crate::cluster::control::{ControlTask, ToControl};
-use crate::cluster::handover;
+use crate::cluster::{DependencyEnded, handover};
 use crate::http::Api;
 use crate::net::descriptors::Port;
 use crate::net::server::serve;
@@ -299,32 +298,6 @@ pub(crate) fn end_at_last() {
     if let Err(error) = ending {
         tracing::warn!(%error, "the shutdown watchdog could not be started");
     }
-}
-
-/// Waits for SIGTERM, SIGINT or, if enabled, the end of standard input. Returns which one occurred.
-pub(crate) async fn signal(stop_on_stdin_eof: bool) -> &'static str {
-    use tokio::signal::unix::{SignalKind, signal};
-    let mut terminate = signal(SignalKind::terminate()).expect("signals can be handled");
-    let mut interrupt = signal(SignalKind::interrupt()).expect("signals can be handled");
-    tokio::select! {
-        _ = terminate.recv() => "SIGTERM",
-        _ = interrupt.recv() => "SIGINT",
-        () = input_ended(), if stop_on_stdin_eof => "end of standard input",
-    }
-}
-
-async fn input_ended() {
-    let (ended, end) = oneshot::channel();
-    // Use a plain thread, because a read of standard input can't be cancelled and must not block
-    // the runtime's shutdown.
-    std::thread::spawn(move || {
-        let copied = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());
-        // If the receiver was dropped, the process is already exiting.
-        let _ = ended.send(copied.is_ok());
-    });
-    // Ignore an error. It means that the thread exited without sending a result, which also counts
-    // as the end of the input.
-    let _ = end.await;
 }
 
 #[cfg(test)]

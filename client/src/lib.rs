@@ -50,6 +50,9 @@ pub mod record;
 pub mod redrive;
 pub mod retry;
 mod spans;
+#[cfg(unix)]
+#[doc(hidden)]
+pub mod stop;
 mod tenants;
 pub mod ticket;
 mod tokens;

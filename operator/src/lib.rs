@@ -69,8 +69,7 @@ pub fn cli_main(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
             runtime()?.block_on(zone::write(&node, &file))
         }
         Command::Gate(arguments) => runtime()?.block_on(async move {
-            let stop = CancellationToken::new();
-            cancel_on_signal(stop.clone())?;
+            let stop = stop_token(false)?;
             gate::serve(kubernetes().await?, arguments, stop).await
         }),
         Command::Run(arguments) => {
@@ -78,11 +77,7 @@ pub fn cli_main(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
             let stop_on_stdin_eof = arguments.stop_on_stdin_eof;
             let config = Config::try_from(*arguments)?;
             runtime()?.block_on(async move {
-                let stop = CancellationToken::new();
-                if stop_on_stdin_eof {
-                    cancel_on_stdin_eof(stop.clone())?;
-                }
-                cancel_on_signal(stop.clone())?;
+                let stop = stop_token(stop_on_stdin_eof)?;
                 run::run(config, stop).await
             })
         }
@@ -113,36 +108,16 @@ fn start_log(format: &str) {
     };
 }
 
-fn cancel_on_signal(stop: CancellationToken) -> anyhow::Result<()> {
-    use tokio::signal::unix::{SignalKind, signal};
-    let mut terminate = signal(SignalKind::terminate()).context("watch for SIGTERM")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("watch for SIGINT")?;
+/// Returns a token that is cancelled when the process is asked to stop.
+fn stop_token(on_stdin_eof: bool) -> anyhow::Result<CancellationToken> {
+    let requested = pubsub_client::stop::requested(on_stdin_eof).context("watch for signals")?;
+    let stop = CancellationToken::new();
+    let cancelled = stop.clone();
     tokio::spawn(async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-        stop.cancel();
+        requested.await;
+        cancelled.cancel();
     });
-    Ok(())
-}
-
-/// Cancels `stop` when standard input closes. Standard input closes whenever the parent process
-/// exits, even if the parent is killed.
-///
-/// A dedicated thread reads standard input, because a read from a terminal cannot be interrupted
-/// and would block the runtime's shutdown.
-fn cancel_on_stdin_eof(stop: CancellationToken) -> anyhow::Result<()> {
-    let wait = move || {
-        // Both end of input and a read error mean that the parent is gone.
-        let _ = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());
-        stop.cancel();
-    };
-    std::thread::Builder::new()
-        .name("stdin-eof".to_owned())
-        .spawn(wait)
-        .context("start the stdin thread")?;
-    Ok(())
+    Ok(stop)
 }
 
 /// Creates a client for the API server from the kubeconfig or the in-cluster configuration.
