@@ -13,6 +13,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Metric, Registry};
 use pubsub_core::invariants::Invariant;
+use std::hash::Hash;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The metric label for the outcome of a request or transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -600,4 +602,27 @@ impl Metrics {
 /// Registers a handle to a metric; clones of a metric share its value.
 fn add(to: &mut Registry, name: &str, help: &str, metric: &(impl Metric + Clone)) {
     to.register(name, help, metric.clone());
+}
+
+/// A family of metrics whose values are computed elsewhere.
+pub(crate) trait Series<L> {
+    /// Sets the value of one series.
+    fn show(&self, label: &L, value: impl TryInto<i64>);
+}
+
+impl<L: Clone + Eq + Hash> Series<L> for Family<L, Gauge> {
+    fn show(&self, label: &L, value: impl TryInto<i64>) {
+        self.get_or_create(label).set(gauge(value));
+    }
+}
+
+impl<L: Clone + Eq + Hash> Series<L> for Family<L, Counter> {
+    fn show(&self, label: &L, value: impl TryInto<i64>) {
+        let total = gauge(value).cast_unsigned();
+        self.get_or_create(label).inner().store(total, Relaxed);
+    }
+}
+
+pub(crate) fn gauge(number: impl TryInto<i64>) -> i64 {
+    number.try_into().unwrap_or(i64::MAX)
 }

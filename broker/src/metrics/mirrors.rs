@@ -1,5 +1,6 @@
 //! How current the cluster's mirrors are.
 
+use super::Series;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -36,18 +37,13 @@ impl MirrorMetrics {
         self.lag.clear();
         self.expired.clear();
 
-        let gauge = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         for (topic, copy) in mirrors {
             let label = TopicLabel {
                 topic: topic.to_owned(),
             };
-            let age = gauge(copy.snapshot_age_ms / 1_000);
-            self.snapshot_age.get_or_create(&label).set(age);
-            self.lag.get_or_create(&label).set(gauge(copy.lag_records));
-            self.expired
-                .get_or_create(&label)
-                .inner()
-                .store(copy.expired_records, std::sync::atomic::Ordering::Relaxed);
+            self.snapshot_age.show(&label, copy.snapshot_age_ms / 1_000);
+            self.lag.show(&label, copy.lag_records);
+            self.expired.show(&label, copy.expired_records);
         }
     }
 }

@@ -4,6 +4,7 @@ pub(crate) mod console;
 pub(crate) mod events;
 mod gauges;
 
+use crate::metrics::gauge;
 use crate::net::expiry::Expiry;
 use crate::service::Service;
 use crate::service::context::Context;
@@ -11,7 +12,7 @@ use crate::service::error::ServiceResult;
 use crate::service::read::fetch::session_pool::show_fetch_sessions;
 use crate::service::read::tails::tail_usage;
 use crate::service::router::Operation;
-use gauges::{gauge, show_lags, show_state};
+use gauges::{show_lags, show_state};
 use pubsub_core::access::GRANTS_MAX;
 use pubsub_core::control::Status;
 use pubsub_core::group::{Listed, requests};

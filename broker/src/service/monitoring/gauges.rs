@@ -1,6 +1,6 @@
 //! Sets the metrics of groups, replicas and the store, which are computed when they are scraped.
 
-use crate::metrics::{CauseLabel, GroupLabel, PartitionLabel, StateLabel};
+use crate::metrics::{CauseLabel, GroupLabel, PartitionLabel, Series, StateLabel, gauge};
 use crate::service::{Service, mirror};
 use pubsub_core::control::image::Image;
 use pubsub_core::control::rebalance::obstacle;
@@ -38,27 +38,18 @@ pub(super) fn show_lags(service: &Service) {
     {
         let group = lag.group.to_string();
         let topic = lag.topic.to_string();
-        let open = lag.open;
+
         let label = GroupLabel {
             group: group.clone(),
             topic: topic.clone(),
         };
         if lag.complete {
-            metrics
-                .group_lag
-                .get_or_create(&label)
-                .set(gauge(lag.records));
+            metrics.group_lag.show(&label, lag.records);
         }
-        let Some(open) = open else { continue };
-        metrics
-            .group_paused
-            .get_or_create(&label)
-            .set(i64::from(lag.paused));
+        let Some(open) = lag.open else { continue };
+        metrics.group_paused.show(&label, lag.paused);
         if let Some(seconds) = lag.oldest_seconds {
-            metrics
-                .group_oldest
-                .get_or_create(&label)
-                .set(gauge(seconds));
+            metrics.group_oldest.show(&label, seconds);
         }
         let with = |state| StateLabel {
             group: group.clone(),
@@ -70,10 +61,7 @@ pub(super) fn show_lags(service: &Service) {
             ("waiting", open.waiting),
             ("dying", open.dying),
         ] {
-            metrics
-                .group_open
-                .get_or_create(&with(state))
-                .set(gauge(count));
+            metrics.group_open.show(&with(state), count);
         }
         for (cause, count) in [("failed", open.failed), ("silent", open.silent)] {
             let label = CauseLabel {
@@ -81,31 +69,14 @@ pub(super) fn show_lags(service: &Service) {
                 topic: topic.clone(),
                 cause,
             };
-            metrics
-                .group_redeliveries
-                .get_or_create(&label)
-                .inner()
-                .store(count, Ordering::Relaxed);
+            metrics.group_redeliveries.show(&label, count);
         }
+        metrics.group_dead_letters.show(&label, open.dead);
+        metrics.group_expired.show(&label, open.expired);
+        metrics.group_filtered.show(&label, open.filtered);
         metrics
-            .group_dead_letters
-            .get_or_create(&label)
-            .inner()
-            .store(open.dead, Ordering::Relaxed);
-        metrics
-            .group_expired
-            .get_or_create(&label)
-            .inner()
-            .store(open.expired, Ordering::Relaxed);
-        metrics
-            .group_filtered
-            .get_or_create(&label)
-            .inner()
-            .store(open.filtered, Ordering::Relaxed);
-        let skipped = metrics.group_skipped_dead_letters.get_or_create(&label);
-        skipped
-            .inner()
-            .store(open.skipped_dead_letters, Ordering::Relaxed);
+            .group_skipped_dead_letters
+            .show(&label, open.skipped_dead_letters);
     }
 }
 
@@ -202,16 +173,10 @@ fn show_replicas(service: &Service, image: &Image, views: &BTreeMap<TopicPartiti
             topic: topic.to_string(),
             partition,
         };
-        metrics
-            .high_watermark
-            .get_or_create(&label)
-            .set(gauge(view.high_watermark));
-        metrics
-            .log_end
-            .get_or_create(&label)
-            .set(gauge(view.log_end));
+        metrics.high_watermark.show(&label, view.high_watermark);
+        metrics.log_end.show(&label, view.log_end);
         if let Some(in_sync) = in_sync {
-            metrics.isr_size.get_or_create(&label).set(gauge(in_sync));
+            metrics.isr_size.show(&label, in_sync);
         }
     }
 }
@@ -240,17 +205,7 @@ fn show_unstable(service: &Service, image: &Image, views: &BTreeMap<TopicPartiti
             topic: topic.name.to_string(),
             partition: at.partition,
         };
-        metrics
-            .last_stable_offset
-            .get_or_create(&label)
-            .set(gauge(view.last_stable()));
-        metrics
-            .last_stable_offset_lag
-            .get_or_create(&label)
-            .set(gauge(lag(view)));
+        metrics.last_stable_offset.show(&label, view.last_stable());
+        metrics.last_stable_offset_lag.show(&label, lag(view));
     }
-}
-
-pub(super) fn gauge(number: impl TryInto<i64>) -> i64 {
-    number.try_into().unwrap_or(i64::MAX)
 }

@@ -3,7 +3,7 @@
 
 use super::{Quotas, holders};
 use crate::cluster::delayed::delay_topic_name;
-use crate::metrics::QuotaLabel;
+use crate::metrics::{QuotaLabel, Series};
 use crate::service::Service;
 use crate::service::error::ServiceResult;
 use crate::service::router::Operation;
@@ -15,7 +15,6 @@ use pubsub_core::peer::request::TenantUsage;
 use pubsub_core::quota::{EXCHANGE_MS, Held, Quota, Report};
 use pubsub_core::wire::tenants::Usage;
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The timeout for asking the schedulers of delayed records how many bytes are pending.
@@ -44,7 +43,6 @@ impl Quotas {
         let Some(image) = self.image() else {
             return;
         };
-        let gauge = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         for (name, tenant) in image.tenants.iter() {
             let usage = self.tenant_usage(name);
             for quota in Quota::ALL {
@@ -52,24 +50,17 @@ impl Quotas {
                     tenant: name.clone(),
                     quota: quota.name(),
                 };
-                metrics
-                    .tenant_usage
-                    .get_or_create(&label)
-                    .set(gauge(quota.used(&usage)));
+                metrics.tenant_usage.show(&label, quota.used(&usage));
                 let Some(limit) = quota.limit(&tenant.quotas) else {
                     continue;
                 };
-                metrics.tenant_quota.get_or_create(&label).set(gauge(limit));
+                metrics.tenant_quota.show(&label, limit);
                 // These quotas have no throttle counter, because the controller and the
                 // coordinators enforce them, and log their rejections.
                 if !matches!(quota, Quota::Partitions | Quota::Groups) {
                     let count =
                         self.with_accounts(|accounts| accounts.ledger.throttled(name, quota));
-                    metrics
-                        .tenant_throttled
-                        .get_or_create(&label)
-                        .inner()
-                        .store(count.unwrap_or(0), Ordering::Relaxed);
+                    metrics.tenant_throttled.show(&label, count.unwrap_or(0));
                 }
             }
         }
