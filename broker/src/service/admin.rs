@@ -122,8 +122,7 @@ pub(crate) async fn topic_to_manage(
     name: &str,
     action: &str,
 ) -> ServiceResult<Topic> {
-    cx.audit_if_forbidden(action, name, std::future::ready(cx.may_manage_topic(name)))
-        .await?;
+    cx.audit_if_forbidden(action, name, cx.may_manage_topic(name))?;
 
     let topic = service.topic(cx, name).await?;
     if topic.name.is_internal() {

@@ -64,15 +64,15 @@ impl Context {
         self.routing != Routing::Anywhere
     }
 
-    /// Runs `change`, and writes an audit log entry if it fails because the caller lacks a grant.
-    /// If the caller is authorized, `change` is responsible for writing the audit log entry.
-    pub(super) async fn audit_if_forbidden<T>(
+    /// Writes an audit log entry if a change failed because the caller lacks a grant. An authorized
+    /// change writes its own entry.
+    pub(super) fn audit_if_forbidden<T>(
         &self,
         action: &str,
         resource: &str,
-        change: impl Future<Output = ServiceResult<T>>,
+        result: ServiceResult<T>,
     ) -> ServiceResult<T> {
-        change.await.inspect_err(|error| {
+        result.inspect_err(|error| {
             if error.code() == ProblemCode::Forbidden {
                 self.audit(action, resource, Some(error));
             }

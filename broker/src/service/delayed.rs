@@ -249,12 +249,7 @@ pub(crate) async fn cancel_all_delayed(
     cx: &Context,
     name: &str,
 ) -> ServiceResult<u64> {
-    cx.audit_if_forbidden(
-        CANCEL_ALL,
-        name,
-        std::future::ready(cx.may_manage_topic(name)),
-    )
-    .await?;
+    cx.audit_if_forbidden(CANCEL_ALL, name, cx.may_manage_topic(name))?;
     let Topic { name, id, .. } = service.user_topic(cx, name).await?;
     let service = service.clone();
     let cx = cx.clone();

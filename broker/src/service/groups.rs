@@ -388,6 +388,5 @@ pub(crate) async fn delete(service: &Service, cx: &Context, group: &GroupId) -> 
             .change_group(cx, "group.delete", group, requests::delete(group.clone()))
             .await
     };
-    cx.audit_if_forbidden("group.delete", group.as_str(), deletion)
-        .await
+    cx.audit_if_forbidden("group.delete", group.as_str(), deletion.await)
 }

@@ -38,7 +38,7 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 async fn providers(State(app): State<App>) -> Json<Value> {
-    Json(json!({ "providers": login_providers(&app, ) }))
+    Json(json!({ "providers": login_providers(&app) }))
 }
 
 async fn start(State(app): State<App>, route: MatchedPath, call: Call) -> ServiceResult<Response> {

@@ -20,8 +20,7 @@ pub(crate) async fn hash_passwords(
     if grant.scram_users.is_empty() {
         return Ok(grant);
     }
-    cx.audit_if_forbidden("grant.set", name, async { cx.may_administer() })
-        .await?;
+    cx.audit_if_forbidden("grant.set", name, cx.may_administer())?;
     if let Some(fault) = grant.fault() {
         return Err(ServiceError::field("value_error", &["body"], fault));
     }

@@ -8,6 +8,7 @@ use pubsub_core::group::requests::{self, Request};
 use pubsub_core::group::{GroupDescription, GroupError, GroupRequest};
 use pubsub_core::ids::GroupId;
 use pubsub_core::limits::PUBLISH_TIMEOUT_MS_DEFAULT;
+use pubsub_core::wire::error::ProblemCode;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -70,6 +71,17 @@ pub(in crate::service) fn coordinator_deadline() -> Instant {
 }
 
 impl Service {
+    /// Like [`Self::describe_group`], but returns `None` if the group does not exist.
+    pub(in crate::service) async fn find_group(
+        &self,
+        id: &GroupId,
+    ) -> ServiceResult<Option<GroupDescription>> {
+        match self.describe_group(id).await {
+            Err(error) if error.code() == ProblemCode::GroupNotFound => Ok(None),
+            described => described.map(Some),
+        }
+    }
+
     /// Requests a group's description from the group's coordinator.
     pub(in crate::service) async fn describe_group(
         &self,

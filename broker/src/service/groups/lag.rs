@@ -3,9 +3,7 @@
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, unavailable};
-use pubsub_core::group::GroupDescription;
 use pubsub_core::ids::{GroupId, TopicPartition};
-use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::work::LagTotal;
 
 /// Returns the total lag over all partitions. For a group that does not exist yet, every record
@@ -23,10 +21,7 @@ pub(crate) async fn total(
     cx.may_describe_group(group.as_str())?;
     cx.may_describe_topic(topic)?;
     let topic = service.user_topic(cx, topic).await?;
-    let description = match service.describe_group(&group).await {
-        Err(error) if error.code() == ProblemCode::GroupNotFound => GroupDescription::default(),
-        described => described?,
-    };
+    let description = service.find_group(&group).await?.unwrap_or_default();
     // Read the end offsets after the group's progress. Otherwise the group could advance past end
     // offsets that are already outdated, and the lag would appear too low.
     let partitions = (0..topic.partitions()).map(|partition| TopicPartition {

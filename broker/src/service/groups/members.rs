@@ -233,6 +233,7 @@ async fn join_once(
     join: &Join,
     topics: Subscriptions,
 ) -> Result<i32, Refused> {
+    // The grant may have been revoked while the member waited.
     let member = (authorized_group(cx, group)?, join.profile.id.clone());
     let mut subscribed = Vec::new();
     let mut missing = Vec::new();
@@ -256,19 +257,14 @@ async fn join_once(
         missing,
         profile,
     };
-    let protocol = join.profile.assignor.clone();
-    let session_ms = join.session_ms;
-    match service
-        .members
-        .request(Request::Join {
-            member,
-            protocol,
-            topics: subscribed,
-            session_ms,
-            options,
-        })
-        .await?
-    {
+    let request = Request::Join {
+        member,
+        protocol: join.profile.assignor.clone(),
+        topics: subscribed,
+        session_ms: join.session_ms,
+        options,
+    };
+    match service.members.request(request).await? {
         Reply::Joined(generation) => Ok(generation),
         _ => Err(GroupError::Unavailable.into()),
     }

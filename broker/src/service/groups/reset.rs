@@ -71,8 +71,7 @@ pub(crate) async fn reset(
             partitions,
         })
     };
-    cx.audit_if_forbidden("group.reset", group.as_str(), reset)
-        .await
+    cx.audit_if_forbidden("group.reset", group.as_str(), reset.await)
 }
 
 fn start_of(to: &ResetTo) -> ServiceResult<Start> {

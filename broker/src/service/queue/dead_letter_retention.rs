@@ -95,10 +95,7 @@ async fn configured_topic(
     group: &GroupId,
     source: &Topic,
 ) -> ServiceResult<Option<TopicName>> {
-    let description = match service.describe_group(group).await {
-        Err(error) if error.code() == ProblemCode::GroupNotFound => None,
-        described => Some(described?),
-    };
+    let description = service.find_group(group).await?;
     let queue = Before::of(description.as_ref(), source.id).queue;
     Ok(queue.and_then(|queue| queue.settings.dead_letter_topic.clone()))
 }

@@ -68,15 +68,9 @@ pub(crate) async fn require_destination(
         return Ok(());
     }
 
-    let working_on = match service.describe_group(group).await {
-        Ok(description) => description.working_on,
-        Err(error) if error.code() == ProblemCode::GroupNotFound => vec![],
-        Err(error) => return Err(error),
-    };
-    if working_on
-        .iter()
-        .any(|one| one.topic == topic.id && one.settings.dead_letter_topic.is_some())
-    {
+    let description = service.find_group(group).await?.unwrap_or_default();
+    let mut queues = description.working_on.iter();
+    if queues.any(|one| one.topic == topic.id && one.settings.dead_letter_topic.is_some()) {
         return Ok(());
     }
 

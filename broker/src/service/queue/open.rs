@@ -178,12 +178,10 @@ pub(crate) async fn retry(
     request: RetryRequest,
 ) -> ServiceResult<Retried> {
     const ACTION: &str = "group.retry";
-    let allowed = async {
-        cx.may_manage_group(group.as_str())
-            .and_then(|()| cx.may_use_topic(&request.topic))
-    };
-    cx.audit_if_forbidden(ACTION, group.as_str(), allowed)
-        .await?;
+    let allowed = cx
+        .may_manage_group(group.as_str())
+        .and_then(|()| cx.may_use_topic(&request.topic));
+    cx.audit_if_forbidden(ACTION, group.as_str(), allowed)?;
 
     let selected = request.jobs.as_deref().unwrap_or_default();
     check_count(selected)?;
@@ -209,12 +207,10 @@ pub(crate) async fn cancel(
     request: CancelJobsRequest,
 ) -> ServiceResult<JobsCancelled> {
     const ACTION: &str = "group.cancel";
-    let allowed = async {
-        cx.may_manage_group(group.as_str())
-            .and_then(|()| cx.may_skip_records(&request.topic))
-    };
-    cx.audit_if_forbidden(ACTION, group.as_str(), allowed)
-        .await?;
+    let allowed = cx
+        .may_manage_group(group.as_str())
+        .and_then(|()| cx.may_skip_records(&request.topic));
+    cx.audit_if_forbidden(ACTION, group.as_str(), allowed)?;
 
     if request.jobs.is_empty() {
         let msg = "name at least one job";

@@ -20,7 +20,6 @@ use pubsub_core::ids::{GroupId, Offset, TopicName};
 use pubsub_core::limits::{WORK_CONDITION_BYTES_MAX, WORK_CONDITIONS_MAX};
 use pubsub_core::peer::Start;
 use pubsub_core::selector::Selector;
-use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::work::{BeginAt, WorkSettings, WorkStatus};
 
 /// Changes a group's settings for a topic or a selector, and returns them with any warnings.
@@ -82,8 +81,7 @@ pub(crate) async fn configure(
             status
         })
     };
-    cx.audit_if_forbidden("group.configure", group.as_str(), configuration)
-        .await
+    cx.audit_if_forbidden("group.configure", group.as_str(), configuration.await)
 }
 
 /// Returns the end offset of each partition.
@@ -118,10 +116,7 @@ async fn prepare(
     topic: &Topic,
     change: &SettingsChange,
 ) -> ServiceResult<Vec<String>> {
-    let description = match service.describe_group(group).await {
-        Err(error) if error.code() == ProblemCode::GroupNotFound => None,
-        described => Some(described?),
-    };
+    let description = service.find_group(group).await?;
     let before = Before::of(description.as_ref(), topic.id);
     let mut found = warnings::of_change(before, change);
 

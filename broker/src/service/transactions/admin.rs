@@ -86,8 +86,7 @@ pub(super) async fn abort(
     id: &str,
     producer: Option<ProducerEpoch>,
 ) -> ServiceResult<Option<Description>> {
-    cx.audit_if_forbidden(ABORT, id, async { cx.may_abort_transaction(id) })
-        .await?;
+    cx.audit_if_forbidden(ABORT, id, cx.may_abort_transaction(id))?;
 
     let service = service.clone();
     let cx = cx.clone();

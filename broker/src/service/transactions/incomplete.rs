@@ -109,8 +109,7 @@ pub(crate) async fn abort_at_offset(
     (name, partition): (&str, u32),
     first_offset: Offset,
 ) -> ServiceResult<HangingTransaction> {
-    cx.audit_if_forbidden(ABORT, name, async { cx.may_manage_topic(name) })
-        .await?;
+    cx.audit_if_forbidden(ABORT, name, cx.may_manage_topic(name))?;
     let at = service.topic(cx, name).await?.partition(partition)?;
     let open = if has_transactions(service) {
         service.ask_leader(at, ListOpenTransactions).await?

@@ -66,8 +66,7 @@ pub(crate) async fn abort_in_partition(
     (name, partition): (&str, u32),
     producer: ProducerEpoch,
 ) -> ServiceResult<()> {
-    cx.audit_if_forbidden(ABORT, name, async { cx.may_manage_topic(name) })
-        .await?;
+    cx.audit_if_forbidden(ABORT, name, cx.may_manage_topic(name))?;
     let topic = service.topic_to_describe(cx, name)?;
     let at = topic.partition(partition)?;
     let open = open_transaction(service, at, producer).await?;
@@ -80,10 +79,11 @@ pub(crate) async fn abort_in_partition(
             // The caller may not see this transactional id. Use a custom message, because the
             // standard authorization error would reveal the id.
             let detail = "aborting this transaction needs `manage` on its transactional id";
-            cx.audit_if_forbidden(ABORT, id.as_str(), async {
-                Err(ServiceError::new(ProblemCode::Forbidden, detail))
-            })
-            .await
+            cx.audit_if_forbidden(
+                ABORT,
+                id.as_str(),
+                Err(ServiceError::new(ProblemCode::Forbidden, detail)),
+            )
         }
         Some((id, State::Ongoing, true)) => admin::abort(service, cx, id.as_str(), Some(producer))
             .await

@@ -79,9 +79,7 @@ pub(crate) async fn delete_offsets(
     partitions: &[(&str, u32)],
 ) -> Result<Vec<Result<(), Refused>>, Refused> {
     const ACTION: &str = "group.delete_offsets";
-    let may_manage = cx
-        .audit_if_forbidden(ACTION, group, async { cx.may_manage_group(group) })
-        .await;
+    let may_manage = cx.audit_if_forbidden(ACTION, group, cx.may_manage_group(group));
     may_manage.map_err(forbidden_as(Refused::Forbidden))?;
     let id = GroupId::try_from(group).map_err(|_| Refused::InvalidGroup)?;
     let place = |(name, partition): &(&str, u32)| -> ServiceResult<_> {

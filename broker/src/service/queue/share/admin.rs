@@ -10,10 +10,9 @@ use crate::service::read::offsets::find_offset;
 use crate::service::topics::Topic;
 use pubsub_core::group::kafka::share::{Operation, configuration, in_effect};
 use pubsub_core::group::work::SettingsChange;
-use pubsub_core::group::{GroupDescription, GroupError, requests};
+use pubsub_core::group::{GroupError, requests};
 use pubsub_core::ids::{GroupId, Offset, TopicPartition};
 use pubsub_core::peer::Start;
-use pubsub_core::wire::error::ProblemCode;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The offset of a group's first unfinished record in a partition, and its lag if that is known.
@@ -26,7 +25,7 @@ pub(crate) async fn share_configuration(
     group: &GroupId,
 ) -> ServiceResult<SettingsChange> {
     cx.may_find_group(group.as_str())?;
-    let description = describe_if_any(service, group).await?;
+    let description = service.find_group(group).await?.unwrap_or_default();
     let image = service.image().await?;
 
     let mut queues = Vec::new();
@@ -47,10 +46,9 @@ pub(crate) async fn configure_share_group(
     validate_only: bool,
 ) -> ServiceResult<()> {
     const ACTION: &str = "group.configure";
-    may_change_share_group(cx, ACTION, group).await?;
+    may_change_share_group(cx, ACTION, group)?;
     let allowed = may_configure_queues(service, cx, group, &change);
-    cx.audit_if_forbidden(ACTION, group.as_str(), allowed)
-        .await?;
+    cx.audit_if_forbidden(ACTION, group.as_str(), allowed.await)?;
     if validate_only || change == SettingsChange::default() {
         return Ok(());
     }
@@ -69,7 +67,7 @@ pub(crate) async fn share_offsets(
     group: &GroupId,
 ) -> ServiceResult<BTreeMap<TopicPartition, StartAndLag>> {
     cx.may_describe_group(group.as_str())?;
-    let mut description = describe_if_any(service, group).await?;
+    let mut description = service.find_group(group).await?.unwrap_or_default();
     let image = service.image().await?;
     cx.hide_unseen(&mut description, &image);
 
@@ -103,7 +101,7 @@ pub(crate) async fn reset_share_group(
     starts: &[(Topic, Vec<(u32, Offset)>)],
 ) -> ServiceResult<()> {
     const ACTION: &str = "group.reset";
-    may_change_share_group(cx, ACTION, group).await?;
+    may_change_share_group(cx, ACTION, group)?;
 
     let mut topics = Vec::new();
     let mut positions = Vec::new();
@@ -124,7 +122,8 @@ pub(crate) async fn reset_share_group(
     if topics.iter().any(is_read_only) {
         return Err(group_error(&GroupError::ReadOnly));
     }
-    if !describe_if_any(service, group).await?.members.is_empty() {
+    let description = service.find_group(group).await?.unwrap_or_default();
+    if !description.members.is_empty() {
         return Err(group_error(&GroupError::NotEmpty));
     }
     if !start_share_queues(service, group, &topics)
@@ -145,7 +144,7 @@ pub(crate) async fn delete_share_queues(
     topics: &[Topic],
 ) -> ServiceResult<()> {
     const ACTION: &str = "group.delete_offsets";
-    may_change_share_group(cx, ACTION, group).await?;
+    may_change_share_group(cx, ACTION, group)?;
 
     let mut ids = BTreeSet::new();
     for topic in topics {
@@ -162,9 +161,9 @@ pub(crate) async fn delete_share_queues(
     Ok(())
 }
 
-async fn may_change_share_group(cx: &Context, action: &str, group: &GroupId) -> ServiceResult<()> {
-    let allowed = async { cx.may_manage_group(group.as_str()) };
-    cx.audit_if_forbidden(action, group.as_str(), allowed).await
+fn may_change_share_group(cx: &Context, action: &str, group: &GroupId) -> ServiceResult<()> {
+    let allowed = cx.may_manage_group(group.as_str());
+    cx.audit_if_forbidden(action, group.as_str(), allowed)
 }
 
 /// Requires what changing the settings of each of the group's queues requires over HTTP.
@@ -174,7 +173,7 @@ pub(in crate::service::queue) async fn may_configure_queues(
     group: &GroupId,
     change: &SettingsChange,
 ) -> ServiceResult<()> {
-    let description = describe_if_any(service, group).await?;
+    let description = service.find_group(group).await?.unwrap_or_default();
     let image = service.image().await?;
     if change.skips_records() {
         cx.may_skip_retained(group, &image)?;
@@ -193,11 +192,4 @@ pub(in crate::service::queue) async fn may_configure_queues(
         }
     }
     Ok(())
-}
-
-async fn describe_if_any(service: &Service, group: &GroupId) -> ServiceResult<GroupDescription> {
-    match service.describe_group(group).await {
-        Err(error) if error.code() == ProblemCode::GroupNotFound => Ok(GroupDescription::default()),
-        described => described,
-    }
 }
