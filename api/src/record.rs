@@ -169,6 +169,12 @@ fn crc(bytes: &[u8]) -> u32 {
 pub struct RecordStart(usize);
 
 impl Batch {
+    fn with_new_checksum(mut bytes: BytesMut) -> Self {
+        let sum = crc(&bytes[CRC_FROM..]);
+        bytes[36..40].copy_from_slice(&sum.to_le_bytes());
+        Self::of_bytes(bytes.freeze())
+    }
+
     fn of_bytes(bytes: Bytes) -> Self {
         Self {
             bytes,

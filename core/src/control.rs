@@ -351,16 +351,14 @@ pub enum Command {
         /// The topic's name.
         name: TopicName,
     },
-    /// Creates, replaces or deletes a grant. No topic is affected, so `CommittedChange::topic` is the nil
-    /// UUID.
+    /// Creates, replaces or deletes a grant.
     SetGrant {
         /// The grant's name.
         name: String,
         /// The new grant. `None` deletes it.
         grant: Option<GrantSpec>,
     },
-    /// Replaces the keys that verify service account tokens. No topic is affected, so
-    /// `CommittedChange::topic` is the nil UUID.
+    /// Replaces the keys that verify service account tokens.
     SetAccountKeys {
         /// The keys, as Kubernetes publishes them.
         keys: serde_json::Value,
@@ -375,14 +373,12 @@ pub enum Command {
         /// What the mirror has of its source, if the change promotes it.
         inherited: Option<Inherited>,
     },
-    /// Records that a scheduled backup has succeeded. No topic is affected, so `CommittedChange::topic` is
-    /// the nil UUID.
+    /// Records that a scheduled backup has succeeded.
     RecordBackup {
         /// The time of the backup, in milliseconds since 1970.
         at_ms: i64,
     },
-    /// Creates, replaces or deletes a tenant. No topic is affected, so `CommittedChange::topic` is the nil
-    /// UUID.
+    /// Creates, replaces or deletes a tenant.
     SetTenant {
         /// The tenant's name.
         name: String,
@@ -390,17 +386,13 @@ pub enum Command {
         tenant: Option<Box<Tenant>>,
     },
     /// Drains a broker. Its leaderships and then its replicas move to other brokers, and no new
-    /// replicas are placed on it. A voter remains a voter. No topic is affected, so
-    /// `CommittedChange::topic` is the nil UUID.
+    /// replicas are placed on it. A voter remains a voter.
     Drain { broker: BrokerId },
-    /// Cancels a drain and returns the broker to service. No topic is affected, so `CommittedChange::topic`
-    /// is the nil UUID.
+    /// Cancels a drain and returns the broker to service.
     CancelDrain { broker: BrokerId },
-    /// Removes a drained and stopped broker from the image. No topic is affected, so
-    /// `CommittedChange::topic` is the nil UUID.
+    /// Removes a drained and stopped broker from the image.
     ForgetBroker { broker: BrokerId },
-    /// Starts, continues or cancels a rebalance. No topic is affected, so `CommittedChange::topic` is the
-    /// nil UUID.
+    /// Starts, continues or cancels a rebalance.
     Rebalance { request: rebalance::Rebalance },
     /// Lets rebalances move a topic's manually placed partitions.
     Unpin {

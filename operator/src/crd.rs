@@ -19,7 +19,7 @@ pub mod tenant;
 
 use grant::Grant;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
-    CustomResourceDefinition, JSON,
+    CustomResourceDefinition, CustomResourceDefinitionVersion, JSON,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::{CustomResource, CustomResourceExt, KubeSchema};
@@ -428,26 +428,23 @@ impl JsonSchema for ByteSize {
 pub fn definition() -> CustomResourceDefinition {
     let mut definition = Topic::crd();
     for version in &mut definition.spec.versions {
-        let schema = version
-            .schema
-            .as_mut()
-            .and_then(|schema| schema.open_api_v3_schema.as_mut());
-        let Some(schema) = schema else { continue };
-        // Make the spec optional, because none of its fields is required.
-        //
-        // Some validation rules compare the new spec with the old one, so both must exist. An
-        // omitted spec therefore gets a default value. That value must list every field's default,
-        // because the API server checks it against those rules when the CRD is installed.
-        schema.required = None;
-        if let Some(spec) = schema
-            .properties
-            .as_mut()
-            .and_then(|fields| fields.get_mut("spec"))
-        {
-            spec.default = Some(JSON(spec_default()));
-        }
+        make_spec_optional(version, spec_default());
     }
     definition
+}
+
+/// Some validation rules compare the new spec with the old one, so both must exist. An omitted spec
+/// therefore gets `default`. It must list every field that those rules read, because the API server
+/// checks it against them when the CRD is installed.
+fn make_spec_optional(version: &mut CustomResourceDefinitionVersion, default: serde_json::Value) {
+    let validation = version.schema.as_mut();
+    let Some(schema) = validation.and_then(|it| it.open_api_v3_schema.as_mut()) else {
+        return;
+    };
+    schema.required = None;
+    if let Some(spec) = schema.properties.as_mut().and_then(|it| it.get_mut("spec")) {
+        spec.default = Some(JSON(default));
+    }
 }
 
 /// Returns the default spec for an object that has none.

@@ -4,7 +4,7 @@
 //! The header is followed by the uncompressed length of the frames as a `u32`, and then by the
 //! frames as one LZ4 block or one Zstandard frame.
 
-use super::{Batch, BatchError, CRC_FROM, HEADER_BYTES, crc, u32_at};
+use super::{Batch, BatchError, HEADER_BYTES, u32_at};
 use crate::limits::BATCH_BYTES_MAX;
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -155,9 +155,7 @@ impl Batch {
                 .to_le_bytes(),
         );
         bytes[40..42].copy_from_slice(&flags.to_le_bytes());
-        let sum = crc(&bytes[CRC_FROM..]);
-        bytes[36..40].copy_from_slice(&sum.to_le_bytes());
-        Self::of_bytes(bytes.freeze())
+        Self::with_new_checksum(bytes)
     }
 }
 

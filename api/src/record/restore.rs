@@ -1,6 +1,6 @@
 //! Validates and adjusts stored batches so that a backup can copy them into another log.
 
-use super::{Batch, BatchBuilder, BatchError, CRC_FROM, ValueKind, crc};
+use super::{Batch, BatchBuilder, BatchError, ValueKind};
 use crate::ids::{LeaderEpoch, Offset};
 use bytes::BytesMut;
 use serde_json::value::RawValue;
@@ -22,9 +22,7 @@ impl Batch {
         let mut bytes = BytesMut::from(&self.bytes[..]);
         bytes[42..44].fill(0);
         bytes[48..68].fill(0);
-        let sum = crc(&bytes[CRC_FROM..]);
-        bytes[36..40].copy_from_slice(&sum.to_le_bytes());
-        Self::of_bytes(bytes.freeze())
+        Self::with_new_checksum(bytes)
     }
 
     /// Returns a copy of an idempotent producer's batch, with the producer id replaced by `id`.
@@ -32,9 +30,7 @@ impl Batch {
     pub fn with_producer_id(&self, id: uuid::Uuid) -> Self {
         let mut bytes = BytesMut::from(&self.bytes[..]);
         bytes[48..64].copy_from_slice(id.as_bytes());
-        let sum = crc(&bytes[CRC_FROM..]);
-        bytes[36..40].copy_from_slice(&sum.to_le_bytes());
-        Self::of_bytes(bytes.freeze())
+        Self::with_new_checksum(bytes)
     }
 
     /// Prepares a batch from a backup for appending. Unlike [`Batch::placed`], this method keeps

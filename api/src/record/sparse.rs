@@ -3,7 +3,7 @@
 //! gaps are merged.
 
 use super::kafka::{self, Piece};
-use super::{Batch, BatchBuilder, BatchError, HEADER_BYTES, Producer, crc, u32_at};
+use super::{Batch, BatchBuilder, BatchError, HEADER_BYTES, Producer, u32_at};
 use crate::ids::{LeaderEpoch, Offset};
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -187,9 +187,7 @@ impl Batch {
         bytes[40..].fill(0);
         bytes[40..42].copy_from_slice(&SPARSE.to_le_bytes());
         bytes[44..48].copy_from_slice(&count.to_le_bytes());
-        let sum = crc(&bytes[super::CRC_FROM..]);
-        bytes[36..40].copy_from_slice(&sum.to_le_bytes());
-        Self::of_bytes(bytes.freeze())
+        Self::with_new_checksum(bytes)
     }
 
     /// Returns a decompressed copy of the batch. The copy's record count excludes the records that

@@ -62,12 +62,7 @@ pub(super) fn resume(paths: &Paths) -> Result<(), OpenError> {
 pub(super) fn to_segments(paths: &Paths, old: Connection) -> Result<Connection, OpenError> {
     let next = next_path(paths);
     let segment = paths.segment(MIGRATED);
-    if let Some(unknown) = paths.first_with_content(paths.segment_files()?) {
-        return Err(OpenError::OtherTimes {
-            meta: unknown,
-            records: paths.records.clone(),
-        });
-    }
+    paths.require_empty(paths.segment_files()?)?;
     close_without_log(old).map_err(|source| match source.sqlite_error_code() {
         Some(rusqlite::ErrorCode::DatabaseBusy) => io("migrate", &paths.records)(
             std::io::Error::other("another program has the file open, or the disk is full"),

@@ -1,20 +1,18 @@
 //! Loading the on-disk state at startup, and checking that it is intact. Segments are not read;
 //! their batches are checked when they are served.
 
-use super::catalog;
-use super::digest;
 use super::error::{OpenError, StoreError, corrupt, is_corruption};
 use super::head::{DeadRow, Head};
 use super::numbers::integer;
 use super::parts::{self, Log, Logs, epochs};
 use super::row::Row;
-use super::schema;
 use super::schema::checksums::RECORDS_TABLES;
 use super::seal::{Sealer, StorageKey};
 use super::segment::Segments;
 use super::shared::Shared;
 use super::tuning::Tuning;
 use super::volume::{Paths, io, sync_directory};
+use super::{catalog, digest, schema};
 use pubsub_core::ids::{Offset, StorageId, TopicPartition};
 use pubsub_core::partition::StoredReplica;
 use rusqlite::Connection;
@@ -255,11 +253,5 @@ pub(super) fn check_segments(
             }
         }
     }
-    match paths.first_with_content(files) {
-        Some(unknown) => Err(OpenError::OtherTimes {
-            meta: unknown,
-            records: paths.records.clone(),
-        }),
-        None => Ok(()),
-    }
+    paths.require_empty(files)
 }

@@ -100,14 +100,17 @@ impl Paths {
         numbers.map_err(io("list", &self.segments))
     }
 
-    /// Returns the first of these segments whose file has content. `sqlite3` leaves an empty file
-    /// for a mistyped name, which says nothing about the catalog.
-    pub(super) fn first_with_content(&self, segments: BTreeSet<i64>) -> Option<PathBuf> {
+    /// Fails if one of these segments, which the catalog does not list, has content. `sqlite3` leaves
+    /// an empty file for a mistyped name, which says nothing about the catalog.
+    pub(super) fn require_empty(&self, segments: BTreeSet<i64>) -> Result<(), OpenError> {
         let mut files = segments.into_iter().map(|id| self.segment(id));
-        files.find(|path| match std::fs::metadata(path) {
+        let unknown = files.find(|path| match std::fs::metadata(path) {
             Ok(file) => file.len() > 0,
             Err(error) => error.kind() != std::io::ErrorKind::NotFound,
-        })
+        });
+        let Some(meta) = unknown else { return Ok(()) };
+        let records = self.records.clone();
+        Err(OpenError::OtherTimes { meta, records })
     }
 }
 

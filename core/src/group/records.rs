@@ -197,17 +197,14 @@ impl Key {
 /// Returns the log record that stores a group's members and their assignments. If `membership` is
 /// `None`, returns the tombstone that deletes them.
 pub(super) fn of_group(group: &GroupId, membership: Option<&Membership>) -> Record {
-    let value = membership.map(|membership| serde_json::to_vec(membership).expect("plain data"));
+    let value = membership.map(json);
     (format!("g/{}", group.as_str()).into_bytes(), value)
 }
 
 /// Returns the header record of a Kafka group in which a member computes the assignment. Returns a
 /// tombstone if `header` is `None`.
 pub(super) fn of_rebalance(group: &GroupId, header: Option<&impl Serialize>) -> Record {
-    (
-        format!("r/{group}").into_bytes(),
-        header.map(|header| serde_json::to_vec(header).expect("plain data")),
-    )
+    (format!("r/{group}").into_bytes(), header.map(json))
 }
 
 /// Returns the record of one member of a Kafka group in which a member computes the assignment.
@@ -218,10 +215,7 @@ pub(super) fn of_member(
     member: Option<&impl Serialize>,
 ) -> Record {
     let key = format!("m/{}", serde_json::json!([group, name]));
-    (
-        key.into_bytes(),
-        member.map(|member| serde_json::to_vec(member).expect("plain data")),
-    )
+    (key.into_bytes(), member.map(json))
 }
 
 /// Returns the record of a share group's epoch, or the tombstone that deletes the group.
@@ -239,10 +233,7 @@ pub(super) fn of_share_member(
     member: Option<&share::Member>,
 ) -> Record {
     let key = format!("sm/{}", serde_json::json!([group, name]));
-    (
-        key.into_bytes(),
-        member.map(|member| serde_json::to_vec(member).expect("plain data")),
-    )
+    (key.into_bytes(), member.map(json))
 }
 
 /// Returns the log record that stores a committed offset. If `finished` is `None`, returns the
@@ -254,19 +245,13 @@ pub(super) fn of_position(position: &Position, finished: Option<&Finished>) -> R
         Reader::Consumer(consumer) => format!("c/{}/{}/{partition}", consumer.as_str(), topic.0),
         Reader::Anonymous => format!("a/{}/{partition}", topic.0),
     };
-    (
-        key.into_bytes(),
-        finished.map(|finished| serde_json::to_vec(finished).expect("plain data")),
-    )
+    (key.into_bytes(), finished.map(json))
 }
 
 /// Returns the log record that stores the state of a transactional id. If `entry` is `None`,
 /// returns the tombstone that deletes that state.
 pub(super) fn of_transaction(id: &TransactionalId, entry: Option<&impl Serialize>) -> Record {
-    (
-        format!("t/{id}").into_bytes(),
-        entry.map(|entry| serde_json::to_vec(entry).expect("plain data")),
-    )
+    (format!("t/{id}").into_bytes(), entry.map(json))
 }
 
 /// Returns the record of an offset that a producer committed in a transaction that has not ended
@@ -280,10 +265,7 @@ pub(super) fn of_pending(
         of_position(position, None).0,
     ]
     .concat();
-    (
-        key,
-        pending.map(|pending| serde_json::to_vec(pending).expect("plain data")),
-    )
+    (key, pending.map(json))
 }
 
 /// Returns the record that stores the number of the last transaction that a producer ended in a
@@ -306,20 +288,14 @@ pub(super) fn of_queue(
     changes: Option<&Changes>,
 ) -> Record {
     let key = format!("q/{}/{}/{partition}", group.as_str(), topic.0);
-    (
-        key.into_bytes(),
-        changes.map(|changes| serde_json::to_vec(changes).expect("plain data")),
-    )
+    (key.into_bytes(), changes.map(json))
 }
 
 /// Returns the log record that stores a group's work queue settings for a topic. If `settings` is
 /// `None`, returns the tombstone that deletes the settings.
 pub(super) fn of_settings(group: &GroupId, topic: TopicId, settings: Option<&Settings>) -> Record {
     let key = format!("s/{}/{}", group.as_str(), topic.0);
-    (
-        key.into_bytes(),
-        settings.map(|settings| serde_json::to_vec(settings).expect("plain data")),
-    )
+    (key.into_bytes(), settings.map(json))
 }
 
 /// Returns the record of a reader's selector, or its tombstone if `stored` is `None`.
@@ -329,20 +305,14 @@ pub(super) fn of_selector(
     stored: Option<&impl Serialize>,
 ) -> Record {
     let key = format!("w/{}", serde_json::json!([reader, selector]));
-    (
-        key.into_bytes(),
-        stored.map(|stored| serde_json::to_vec(stored).expect("plain data")),
-    )
+    (key.into_bytes(), stored.map(json))
 }
 
 /// Returns the record of a change to a redrive ledger, which tracks the dead letters that have been
 /// redriven. If `change` is `None`, returns the tombstone that deletes the ledger.
 pub(super) fn of_redrive(id: &LedgerId, change: Option<&Change>) -> Record {
     let key = format!("d/{}", serde_json::to_string(id).expect("plain data"));
-    (
-        key.into_bytes(),
-        change.map(|change| serde_json::to_vec(change).expect("plain data")),
-    )
+    (key.into_bytes(), change.map(json))
 }
 
 /// Returns the record of a group's idle time in milliseconds, or the tombstone that resets it.
@@ -375,6 +345,10 @@ pub(super) fn of_deliveries(deliveries: u64) -> Record {
 /// is committed, all earlier records in the log are committed too.
 pub fn barrier() -> Record {
     (BARRIER.as_bytes().to_vec(), Some(b"{}".to_vec()))
+}
+
+fn json(value: impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(&value).expect("plain data")
 }
 
 #[cfg(test)]

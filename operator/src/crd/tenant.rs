@@ -4,9 +4,7 @@
 #![allow(clippy::duplicated_attributes, reason = "columns are alike")]
 
 use super::{ByteSize, byte_size_schema};
-use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
-    CustomResourceDefinition, JSON,
-};
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::{CustomResource, CustomResourceExt, KubeSchema};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
@@ -215,23 +213,7 @@ pub(super) fn definitions() -> [CustomResourceDefinition; 2] {
         // Remove the status subresource, so that a single request can write a whole `TenantUsage`,
         // including its status.
         usage.subresources = None;
-        let Some(schema) = tenant
-            .schema
-            .as_mut()
-            .and_then(|schema| schema.open_api_v3_schema.as_mut())
-        else {
-            continue;
-        };
-        // The spec may be omitted. It gets a default, because the validation rule for the prefix
-        // needs a spec.
-        schema.required = None;
-        if let Some(spec) = schema
-            .properties
-            .as_mut()
-            .and_then(|fields| fields.get_mut("spec"))
-        {
-            spec.default = Some(JSON(json!({"quotas": {}})));
-        }
+        super::make_spec_optional(tenant, json!({"quotas": {}}));
     }
     [tenant, usage]
 }

@@ -39,11 +39,5 @@ fn verify_segments_are_known(paths: &Paths, records: &Connection) -> Result<(), 
 
     // Report a segment file that the catalog does not list, but only if the file still exists. A
     // running broker may have deleted the segment since the directory was listed.
-    match paths.first_with_content(files) {
-        Some(unknown) => Err(OpenError::OtherTimes {
-            meta: unknown,
-            records: paths.records.clone(),
-        }),
-        None => Ok(()),
-    }
+    paths.require_empty(files)
 }
