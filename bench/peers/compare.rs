@@ -46,6 +46,9 @@ pub(crate) struct Args {
     /// skipped.
     #[arg(long)]
     kafka: Option<PathBuf>,
+    /// Run the loads that use Kafka's Java client, but start no Kafka brokers
+    #[arg(long, requires = "kafka")]
+    no_kafka_brokers: bool,
     /// How many times each load runs against each system.
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u32).range(1..))]
     rounds: u32,
@@ -229,6 +232,7 @@ fn loads(args: &Args) -> anyhow::Result<Vec<Load>> {
 }
 
 fn systems(args: &Args) -> Vec<System> {
+    let kafka = args.kafka.as_ref().filter(|_| !args.no_kafka_brokers);
     let all = [
         (OURS, Kind::Pubsub, Some(&args.pubsub), 0),
         (BEFORE, Kind::Pubsub, args.before.as_ref(), 100),
@@ -239,13 +243,8 @@ fn systems(args: &Args) -> Vec<System> {
             200,
         ),
         ("NATS", Kind::Nats { sync: false }, args.nats.as_ref(), 300),
-        (
-            "Kafka, synced",
-            Kind::Kafka { sync: true },
-            args.kafka.as_ref(),
-            400,
-        ),
-        (KAFKA, Kind::Kafka { sync: false }, args.kafka.as_ref(), 400),
+        ("Kafka, synced", Kind::Kafka { sync: true }, kafka, 400),
+        (KAFKA, Kind::Kafka { sync: false }, kafka, 400),
     ];
     let system = |(name, kind, program, ports): (_, _, Option<&PathBuf>, u16)| {
         Some(System {
