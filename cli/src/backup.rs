@@ -348,11 +348,12 @@ async fn save(
     quiet: bool,
 ) -> Result<(), Failure> {
     let client = outage.client;
+    warn_of_transactions(client, manifest).await;
     let mut pending = None;
     if manifest.version != FORMAT_PLAIN && !manifest.state_saved {
         pending = Some(state::save(outage, to, manifest).await?);
     }
-    warn_of_transactions(client, manifest).await;
+
     let bar = progress(
         quiet,
         None,

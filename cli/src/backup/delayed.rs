@@ -83,6 +83,18 @@ pub(super) async fn collect<'a>(
         }
     }
 
+    // Even a batch that was delivered before the lookup can lie above the end, which stops at an
+    // open transaction.
+    reader.by_id.retain(|_, one| {
+        let end = reader
+            .ends
+            .get(&(one.topic, one.partition))
+            .copied()
+            .flatten();
+        one.delivered_at
+            .is_none_or(|at| end.is_some_and(|end| at >= end))
+    });
+
     for partition in &reader.unavailable {
         manifest.note_unavailable(format!(
             "the delayed records in partition {partition} of {DELAY_TOPIC}"
@@ -212,7 +224,7 @@ impl Reader<'_> {
                 .is_some_and(|(_, log_start)| *log_start > cursor)
             {
                 self.ends.clear();
-                self.by_id.retain(|_, one| !one.is_after_end);
+                self.by_id.retain(|_, one| !one.is_spread);
             }
             for added in &page.added {
                 let Some(&topic) = self.topics.get(&added.topic) else {
@@ -230,20 +242,25 @@ impl Reader<'_> {
                         identity: identity(added),
                         is_claimed: false,
                         delivered_at: None,
-                        is_after_end: false,
+                        is_spread: false,
                     };
                     self.by_id.insert(added.id, one);
                 }
             }
             for delivery in &page.deliveries {
-                delivery
-                    .ids
-                    .iter()
-                    .for_each(|id| self.note_delivery(*id, delivery.offset));
+                for id in &delivery.ids {
+                    if let Some(one) = self.by_id.get_mut(id) {
+                        one.note_delivery(delivery.offset);
+                        one.is_spread |=
+                            !self.ends.is_empty() && delivery.offset == Some(OFFSET_SPREAD);
+                    }
+                }
             }
             for &(first, end) in page.removed.iter().skip(usize::from(!self.ends.is_empty())) {
                 self.by_id
-                    .extract_if(first..end, |_, one| !one.is_after_end)
+                    .extract_if(first..end, |_, one| {
+                        !one.is_spread && one.delivered_at.is_none()
+                    })
                     .for_each(drop);
             }
             match page
@@ -254,23 +271,6 @@ impl Reader<'_> {
                 None => return Ok(cursor.max(page.end)),
             }
         }
-    }
-
-    fn note_delivery(&mut self, id: u64, offset: Option<Offset>) {
-        let Some(one) = self.by_id.get_mut(&id) else {
-            return;
-        };
-        let end = self
-            .ends
-            .get(&(one.topic, one.partition))
-            .copied()
-            .flatten();
-        one.note_delivery(offset);
-        one.is_after_end |= offset.zip(end).is_some_and(|(offset, end)| offset >= end);
-
-        // Keys chose other partitions, at unknown offsets. Those partitions may have an end offset
-        // even if the lookup for the batch's own partition failed.
-        one.is_after_end |= !self.ends.is_empty() && offset == Some(OFFSET_SPREAD);
     }
 
     /// Keeps reading the internal topic until the deliveries in flight have finished, for at most

@@ -55,10 +55,9 @@ pub(super) struct Stored {
     pub(super) is_claimed: bool,
     /// The offset in `partition` at which the batch was delivered.
     pub(super) delivered_at: Option<Offset>,
-    /// Whether the batch was delivered at or above the backup's end offset for its target
-    /// partition. Such a batch is not in the saved part of the partition, so it is saved as
-    /// pending.
-    pub(super) is_after_end: bool,
+    /// Whether keys spread the batch over other partitions after their ends were chosen. Its
+    /// offsets there are unknown, so it is saved as pending.
+    pub(super) is_spread: bool,
 }
 
 impl Stored {
@@ -255,7 +254,7 @@ mod tests {
             entries: Vec::new(),
             is_claimed: false,
             delivered_at: None,
-            is_after_end: false,
+            is_spread: false,
         };
         let dir = tempfile::tempdir().unwrap();
         let spool = Spool::create(Destination::Directory(dir.path())).unwrap();

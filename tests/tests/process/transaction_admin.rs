@@ -317,3 +317,37 @@ async fn a_transaction_whose_marker_an_unclean_election_lost_is_listed_as_hangin
     await_values(&topic, third, &["after"]).await;
     assert_eq!(list(&cluster, third, "").await["hanging"], json!([]));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_keeps_a_delayed_record_that_was_delivered_behind_an_open_transaction() {
+    let cluster = start().await;
+    let topic = Topic::create(&cluster, 1, "blocked", "").await;
+    let deliver = async |value: &str| {
+        let publish = topic.url(1, "publish?delay_ms=1");
+        let response = Http::new()
+            .post_json(&publish, &json!({"value": value}))
+            .await
+            .unwrap();
+        assert!(response.json()["due_ms"].is_i64(), "{response}");
+        eventually("the record is delivered", DEADLINE, async || {
+            ensure!(Http::new().get(&topic.url(1, "delayed")).await?.json()["count"] == 0);
+            Ok(())
+        })
+        .await;
+    };
+    deliver("before").await;
+    let _open = begin(&cluster, "open", &topic, Version::Two).await;
+    deliver("behind").await;
+
+    let dir = tempfile::tempdir().unwrap();
+    let saved = dir.path().to_str().unwrap();
+    for command in [
+        &["backup", saved][..],
+        &["topic", "delete", &topic.name, "--yes"],
+        &["restore", saved],
+    ] {
+        let (code, output) = pubsub(&cluster.url(1), command).await;
+        assert_eq!(code, 0, "{output}");
+    }
+    await_values(&topic, 1, &["before", "behind"]).await;
+}
