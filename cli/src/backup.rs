@@ -43,7 +43,7 @@ use destination::Destination;
 use format::{
     FORMAT_CHUNKED, FORMAT_CHUNKED_EXTENDED, FORMAT_STORED, is_extended_queue, is_extended_topic,
 };
-use futures::future::OptionFuture;
+
 use indicatif::{HumanBytes, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use manifest::{at_path, now};
 use outage::Outage;
@@ -349,26 +349,25 @@ async fn save(
 ) -> Result<(), Failure> {
     let client = outage.client;
     warn_of_transactions(client, manifest).await;
-    let mut pending = None;
-    if manifest.version != FORMAT_PLAIN && !manifest.state_saved {
-        pending = Some(state::save(outage, to, manifest).await?);
-    }
+    let mut pending = if manifest.version != FORMAT_PLAIN && !manifest.state_saved {
+        state::save(outage, to, manifest).await?
+    } else {
+        delayed::reload(to, manifest).await?
+    };
 
     let bar = progress(
         quiet,
         None,
         "{spinner} {pos} records saved, {per_sec}, {elapsed}",
     );
-    let following = OptionFuture::from(pending.as_mut().map(|it| it.follow(outage)));
+
     let saved = tokio::select! {
         saved = records::save(outage, to, manifest, &bar) => saved,
-        Some(never) = following => match never {},
+        never = pending.follow(outage) => match never {},
     };
     bar.finish_and_clear();
     let unavailable = saved?;
-    if let Some(pending) = pending {
-        pending.finish(outage, to, manifest).await?;
-    }
+    pending.finish(outage, to, manifest).await?;
     leave_out_replaced(client, manifest, &unavailable).await?;
     if !manifest.is_complete() {
         manifest.mark_incomplete();

@@ -14,22 +14,23 @@
 //! internal topic can be delivered to any of the topic's partitions. A record that was delivered
 //! above a chosen end offset before the backup had seen it would be missing.
 
-use super::manifest::Manifest;
+use super::destination::Destination;
+use super::files::verify;
+use super::manifest::{Manifest, SavedTopic};
+use super::origin::Origin;
 use super::outage::Outage;
 use super::partition::Source;
-use super::pending::{DELIVERY_WAIT, POLL_PAUSE, Pending, Stored, Waiting, identity};
+use super::pending::{DELIVERY_WAIT, FILE, POLL_PAUSE, Pending, Stored, Waiting, identity};
 use super::spool::Spool;
 use crate::exit::Failure;
 use futures::StreamExt;
 use pubsub_client::backup::Backup;
-use pubsub_core::backup::{DelayedBatch, cursor_after, split_cursor};
+use pubsub_core::backup::{CURSOR_MAX, DelayedBatch, cursor_after, split_cursor};
 use pubsub_core::delay::delivery::repartitioned;
 use pubsub_core::delay::records::OFFSET_SPREAD;
 use pubsub_core::ids::Offset;
 use pubsub_core::limits::DELAY_TOPIC;
-use pubsub_core::wire::admin::Partitioner;
 use std::collections::{BTreeMap, BTreeSet};
-
 use tokio::time::Instant;
 
 /// Maximum number of partitions whose end is requested concurrently.
@@ -50,25 +51,15 @@ pub(super) async fn collect<'a>(
     manifest: &mut Manifest,
     mut spool: Spool<'a>,
 ) -> Result<Pending<'a>, Failure> {
-    let topics: BTreeMap<_, _> = manifest
-        .topics
-        .iter()
-        .map(|topic| topic.name.clone())
-        .zip(0..)
-        .collect();
-    let layouts: Vec<_> = manifest
-        .topics
-        .iter()
-        .map(|topic| (topic.config.partitioner, topic.partitions))
-        .collect();
-    let backup = Backup::new(outage.client);
+    let names = manifest.topics.iter().map(|topic| topic.name.clone());
+
     let mut reader = Reader {
-        backup: &backup,
+        backup: Backup::new(outage.client),
         outage,
         unavailable: BTreeSet::new(),
-        topics: &topics,
-        layouts: &layouts,
-        cursors: std::iter::successors(Some(0), |at| cursor_after(split_cursor(*at).0)).collect(),
+        topics: names.zip(0..).collect(),
+        saved: &manifest.topics,
+        cursors: first_cursors().collect(),
         by_id: BTreeMap::new(),
         ends: Ends::new(),
     };
@@ -86,39 +77,70 @@ pub(super) async fn collect<'a>(
     // Even a batch that was delivered before the lookup can lie above the end, which stops at an
     // open transaction.
     reader.by_id.retain(|_, one| {
-        let end = reader
-            .ends
-            .get(&(one.topic, one.partition))
-            .copied()
-            .flatten();
+        let end = end_of(&reader.ends, one);
         one.delivered_at
             .is_none_or(|at| end.is_some_and(|end| at >= end))
     });
 
-    for partition in &reader.unavailable {
+    let mut cursors = reader.cursors.clone();
+    cursors.retain(|cursor| reader.has_records_in(split_cursor(*cursor).0));
+
+    let Reader {
+        unavailable,
+        ends,
+        by_id,
+        ..
+    } = reader;
+    for partition in unavailable {
         manifest.note_unavailable(format!(
             "the delayed records in partition {partition} of {DELAY_TOPIC}"
         ));
     }
-    for ((index, partition), end) in std::mem::take(&mut reader.ends) {
+    for ((index, partition), end) in ends {
         let topic = &mut manifest.topics[index];
         topic.partitions = topic.partitions.max(partition + 1);
         topic.ends.extend(end.map(|end| (partition, end)));
     }
 
-    let mut cursors = reader.cursors.clone();
-    cursors.retain(|cursor| reader.has_records_in(split_cursor(*cursor).0));
-    Ok(Pending::new(spool, cursors, reader.by_id))
+    Ok(Pending::new(spool, cursors, by_id))
 }
 
-/// Adds a batch to the spool, under the partitions to which its records would be delivered now.
+/// Reads back the delayed records that an interrupted backup has saved.
+pub(super) async fn reload<'a>(
+    to: Destination<'a>,
+    manifest: &Manifest,
+) -> Result<Pending<'a>, Failure> {
+    let mut spool = Spool::create(to)?;
+    let mut by_id = BTreeMap::new();
+    for (index, topic) in manifest.topics.iter().enumerate() {
+        let saved = topic.delayed.as_ref().filter(|it| it.file.ends_with(FILE));
+        let (Destination::Directory(dir), Some(saved)) = (to, saved) else {
+            continue;
+        };
+        verify(dir, saved.stored(), drop)?;
+        let mut lines = Origin::Directory(dir).lines(saved)?;
+        while let Some(batch) = lines.line().await? {
+            // A line may be only a part of the batch with its id. So it gets an id that the brokers
+            // never use, and is recognized by its identity.
+            let id = CURSOR_MAX + 1 + by_id.len() as u64;
+            by_id.insert(id, spool_batch(&mut spool, index, &batch, None).await?);
+        }
+    }
+    let cursors = first_cursors().filter(|_| !by_id.is_empty()).collect();
+    Ok(Pending::new(spool, cursors, by_id))
+}
+
+fn first_cursors() -> impl Iterator<Item = u64> {
+    std::iter::successors(Some(0), |at| cursor_after(split_cursor(*at).0))
+}
+
+/// Adds a batch to the spool, or its `shares` if its records would now go to other partitions.
 async fn spool_batch(
     spool: &mut Spool<'_>,
     topic: usize,
     batch: &DelayedBatch,
-    (partitioner, partitions): (Partitioner, u32),
-) -> Result<Vec<Waiting>, Failure> {
-    let shares = repartitioned(batch, partitioner, partitions);
+    shares: Option<Vec<DelayedBatch>>,
+) -> Result<Stored, Failure> {
     let outgrown_count = batch.keyed_among.filter(|_| shares.is_some());
 
     let mut entries = Vec::new();
@@ -133,7 +155,17 @@ async fn spool_batch(
             records: share.record_count().unwrap_or_default(),
         });
     }
-    Ok(entries)
+    Ok(Stored {
+        topic,
+        partition: batch.partition,
+        identity: identity(batch),
+        entries,
+        ..Stored::default()
+    })
+}
+
+fn end_of(ends: &Ends, one: &Stored) -> Option<Offset> {
+    *ends.get(&(one.topic, one.partition))?
 }
 
 async fn ends(outage: &Outage<'_>, manifest: &Manifest, waiting: &BTreeMap<u64, Stored>) -> Ends {
@@ -159,13 +191,12 @@ async fn ends(outage: &Outage<'_>, manifest: &Manifest, waiting: &BTreeMap<u64, 
 
 /// Reads the internal topic in which delayed records wait.
 struct Reader<'a> {
-    backup: &'a Backup,
+    backup: Backup,
     outage: &'a Outage<'a>,
     /// The partitions of the internal topic that could not be read. They are not tried again.
     unavailable: BTreeSet<u32>,
-    topics: &'a BTreeMap<String, usize>,
-    /// The partitioner and the partition count of each topic, by its index in the manifest.
-    layouts: &'a [(Partitioner, u32)],
+    topics: BTreeMap<String, usize>,
+    saved: &'a [SavedTopic],
     /// Where reading continues in each partition of the internal topic.
     cursors: Vec<u64>,
     by_id: BTreeMap<u64, Stored>,
@@ -235,15 +266,11 @@ impl Reader<'_> {
                 // has no entry in `ends`. Such a batch must have been published after the backup
                 // began.
                 if self.ends.is_empty() || self.ends.contains_key(&(topic, partition)) {
-                    let one = Stored {
-                        topic,
-                        partition,
-                        entries: spool_batch(spool, topic, added, self.layouts[topic]).await?,
-                        identity: identity(added),
-                        is_claimed: false,
-                        delivered_at: None,
-                        is_spread: false,
-                    };
+                    let SavedTopic {
+                        config, partitions, ..
+                    } = &self.saved[topic];
+                    let shares = repartitioned(added, config.partitioner, *partitions);
+                    let one = spool_batch(spool, topic, added, shares).await?;
                     self.by_id.insert(added.id, one);
                 }
             }
@@ -279,15 +306,11 @@ impl Reader<'_> {
     async fn await_deliveries(&mut self, spool: &mut Spool<'_>) -> Result<bool, Failure> {
         let deadline = Instant::now() + DELIVERY_WAIT;
         self.read_to_end(spool).await?;
-        let has_end = |one: &Stored| {
-            self.ends
-                .get(&(one.topic, one.partition))
-                .is_some_and(Option::is_some)
-        };
+
         let open = self
             .by_id
             .iter()
-            .filter(|(_, one)| one.is_claimed && has_end(one));
+            .filter(|(_, one)| one.is_claimed && end_of(&self.ends, one).is_some());
         let mut open: Vec<u64> = open.map(|(id, _)| *id).collect();
         while !open.is_empty() && !self.ends.is_empty() && Instant::now() < deadline {
             tokio::time::sleep(POLL_PAUSE).await;

@@ -28,6 +28,7 @@ pub(super) const DELIVERY_WAIT: Duration = Duration::from_secs(5);
 pub(super) const POLL_PAUSE: Duration = Duration::from_millis(20);
 /// The pause between reads of new deliveries, which must be read before the brokers trim them.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(500);
+pub(super) const FILE: &str = "delayed.jsonl";
 
 /// A batch of delayed records whose content is held in the spool (the backup's temporary storage).
 pub(super) struct Waiting {
@@ -43,6 +44,7 @@ pub(super) struct Waiting {
 }
 
 /// A batch of delayed records as the internal topic stores it.
+#[derive(Default)]
 pub(super) struct Stored {
     pub(super) topic: usize,
     pub(super) partition: u32,
@@ -248,13 +250,8 @@ mod tests {
             batch
         };
         let stored = Stored {
-            topic: 0,
-            partition: 0,
             identity: identity(&batch(1, 7)),
-            entries: Vec::new(),
-            is_claimed: false,
-            delivered_at: None,
-            is_spread: false,
+            ..Stored::default()
         };
         let dir = tempfile::tempdir().unwrap();
         let spool = Spool::create(Destination::Directory(dir.path())).unwrap();

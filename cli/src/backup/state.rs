@@ -9,7 +9,7 @@ use super::format::{
 use super::manifest::{Manifest, SavedTopic};
 use super::outage::Outage;
 use super::partition::Source;
-use super::pending::Pending;
+use super::pending::{FILE, Pending};
 use super::spool::Spool;
 use crate::exit::Failure;
 use pubsub_client::Client;
@@ -50,9 +50,7 @@ pub(super) async fn save<'a>(
     }
     let pending = collect(outage, manifest, Spool::create(to)?).await;
     let pending = pending.map_err(|failure| failure.about("delayed records"))?;
-    pending
-        .write(to, &mut manifest.topics, "delayed.jsonl")
-        .await?;
+    pending.write(to, &mut manifest.topics, FILE).await?;
 
     let mut is_extended = false;
     for topic in &mut manifest.topics {

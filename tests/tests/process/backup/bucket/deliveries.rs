@@ -12,9 +12,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 async fn a_record_that_is_delivered_behind_a_gap_during_a_backup_is_saved_once() {
     let world = World::start().await;
     let cluster = &world.cluster;
-    let dir = world.server.dir().join("saved");
+    let dir = |name| world.server.dir().join(name).display().to_string();
 
-    for (topic, place) in [("bucket", "URL"), ("directory", dir.to_str().unwrap())] {
+    for (topic, place) in [
+        ("bucket", "URL".to_owned()),
+        ("directory", dir("saved")),
+        ("resumed", dir("resumed")),
+    ] {
         world.create(json!({"name": topic})).await;
         world.publish(topic, 1, "first").await;
         let client = Client::new(&cluster.urls()).unwrap();
@@ -31,15 +35,25 @@ async fn a_record_that_is_delivered_behind_a_gap_during_a_backup_is_saved_once()
         let is_open = Arc::clone(&is_delivered);
         let arguments = format!("{place} --topic {topic}");
         let backup = back_up_without(&world, &arguments, move |uri| {
-            uri.ends_with("export?partition=0&from=0") && !is_open.load(Ordering::SeqCst)
+            uri.ends_with("export?partition=0&from=0")
+                && (topic == "resumed" || !is_open.load(Ordering::SeqCst))
         });
-        let (saved, ()) = tokio::join!(backup, async {
+        let delivery = async {
             let read = format!("GET /topics/{topic}/records?from=5&wait_ms=20000");
             let page = call(cluster, &read, Value::Null).await;
             assert_eq!(page["records"][0]["value"], 3_000);
             is_delivered.store(true, Ordering::SeqCst);
-        });
-        done(&saved);
+        };
+        if topic == "resumed" {
+            // Dropping the command kills it.
+            tokio::select! {
+                ended = backup => panic!("{ended:?}"),
+                () = delivery => {}
+            }
+            world.run(&format!("backup {arguments}")).await;
+        } else {
+            done(&tokio::join!(backup, delivery).0);
+        }
 
         let copy = format!("{topic}-copy");
         world.run(&format!("restore {arguments} --as {copy}")).await;
