@@ -1,6 +1,6 @@
 //! Decides what a failed request did to a queue, from the queue's list of open jobs.
 
-use super::run::Run;
+use super::run::{ATTEMPTS_MAX, Run};
 use super::state::{Job, Position, position_of};
 use anyhow::{Context, Result, anyhow, bail};
 use base64::Engine;
@@ -89,6 +89,30 @@ impl Run {
         }
         self.reach("a share session breaks", true);
         self.retake_if_compacted(topic).await
+    }
+
+    /// Returns the jobs that a closed share session released in their last attempt. Each must get a
+    /// dead letter.
+    pub(super) async fn finish_last_attempts(
+        &mut self,
+        topic: usize,
+        queue: usize,
+    ) -> Result<Vec<Position>> {
+        let mut held = self.open_jobs(topic, queue).await?;
+        held.retain(|(_, found)| found["state"] == "in_flight");
+
+        let mut dead = Vec::new();
+        for (position, job) in &mut self.topics[topic].queues[queue].jobs {
+            if let Job::InFlight { receipt, attempt } = job
+                && receipt.is_empty()
+                && *attempt == ATTEMPTS_MAX
+                && held.iter().all(|(other, _)| other != position)
+            {
+                *job = Job::Finished;
+                dead.push(*position);
+            }
+        }
+        Ok(dead)
     }
 
     async fn open_jobs(&self, topic: usize, queue: usize) -> Result<Vec<(Position, Value)>> {

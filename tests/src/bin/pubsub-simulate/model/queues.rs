@@ -213,7 +213,7 @@ impl Run {
         self.topics[topic].queues[queue].set(position, job);
         if next_attempt.is_none() && verdict != Verdict::Done {
             let written = self
-                .await_dead_letter(topic, queue, position, (attempt, REASON))
+                .await_dead_letters(topic, queue, &[(position, attempt, REASON)])
                 .await;
             written.with_context(|| format!("the dead letter of job {position:?}"))?;
         }
@@ -232,29 +232,38 @@ impl Run {
         Ok(())
     }
 
-    pub(super) async fn await_dead_letter(
+    pub(super) async fn await_dead_letters(
         &mut self,
         topic: usize,
         queue: usize,
-        job: Position,
-        (attempts, reason): (u64, &str),
+        jobs: &[(Position, u64, &str)],
     ) -> Result<()> {
         // Until then, a deposed coordinator may still write a duplicate.
         self.caller.faults.calm().await;
         self.check_queue(topic, queue).await?;
+
+        let mut missing: Vec<_> = jobs.iter().map(|(job, ..)| *job).collect();
+        while let Some(&next) = missing.first() {
+            for found in self.new_dead_letters(topic, next).await? {
+                let offset = &found["headers"]["dead-letter-offset"];
+                let dead = jobs
+                    .iter()
+                    .find(|(job, ..)| *offset == json!(job.1.to_string()));
+                let dead = *dead.with_context(|| format!("unexpected dead letter {found}"))?;
+                self.append_dead_letter(topic, queue, dead, &found)?;
+                missing.retain(|job| *job != dead.0);
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for new records in the partition that gets the dead letter of `job`.
+    async fn new_dead_letters(&mut self, topic: usize, job: Position) -> Result<Vec<Value>> {
         let model = &self.topics[topic];
         let letters = topic + TOPICS;
         let record = model.record(job).clone();
         let partitions = model.partitions.len();
-        let history = [
-            ("group", model.queues[queue].group.clone()),
-            ("topic", model.name.clone()),
-            ("partition", job.0.to_string()),
-            ("offset", job.1.to_string()),
-            ("attempts", attempts.to_string()),
-            ("reason", reason.to_owned()),
-            ("published-ms", record.appended_ms.to_string()),
-        ];
+
         if self.topics[letters].partitions.is_empty() {
             self.topics[letters]
                 .partitions
@@ -279,28 +288,46 @@ impl Run {
             bail!("partition {partition} has no new record")
         })
         .await?;
-        for found in self.read_new(letters, partition).await? {
-            if record.removable && found["headers"]["dead-letter-compacted"] == "true" {
-                ensure!(
-                    found["headers"]["dead-letter-offset"] == json!(job.1.to_string()),
-                    "{found}"
-                );
-                let mut notice = Expected::from_http(
-                    json!({"key": null, "value": null, "headers": found["headers"]}),
-                );
-                notice.kafka.value = Some(b"null".to_vec());
-                self.append(letters, notice, &found)?;
-            } else {
-                let id = found["headers"]["dead-letter-id"]
-                    .as_str()
-                    .context("no dead-letter-id")?;
-                let history = [&history[..], &[("id", id.to_owned())]].concat();
-                self.append(letters, record.dead_letter(&history), &found)?;
-                self.reach(
-                    "a Kafka record is dead-lettered",
-                    record.origin == Protocol::Kafka,
-                );
-            }
+        let found = self.read_new(letters, partition).await?;
+        ensure!(!found.is_empty(), "the new dead letters are not readable");
+        Ok(found)
+    }
+
+    fn append_dead_letter(
+        &mut self,
+        topic: usize,
+        queue: usize,
+        (job, attempts, reason): (Position, u64, &str),
+        found: &Value,
+    ) -> Result<()> {
+        let model = &self.topics[topic];
+        let letters = topic + TOPICS;
+        let record = model.record(job).clone();
+        let history = [
+            ("group", model.queues[queue].group.clone()),
+            ("topic", model.name.clone()),
+            ("partition", job.0.to_string()),
+            ("offset", job.1.to_string()),
+            ("attempts", attempts.to_string()),
+            ("reason", reason.to_owned()),
+            ("published-ms", record.appended_ms.to_string()),
+        ];
+        if record.removable && found["headers"]["dead-letter-compacted"] == "true" {
+            let mut notice = Expected::from_http(
+                json!({"key": null, "value": null, "headers": found["headers"]}),
+            );
+            notice.kafka.value = Some(b"null".to_vec());
+            self.append(letters, notice, found)?;
+        } else {
+            let id = found["headers"]["dead-letter-id"]
+                .as_str()
+                .context("no dead-letter-id")?;
+            let history = [&history[..], &[("id", id.to_owned())]].concat();
+            self.append(letters, record.dead_letter(&history), found)?;
+            self.reach(
+                "a Kafka record is dead-lettered",
+                record.origin == Protocol::Kafka,
+            );
         }
         Ok(())
     }

@@ -14,6 +14,7 @@ use pubsub_tests::kafka::transactions::Version;
 
 const RELEASED: &str = "a Kafka share consumer released the record";
 const REJECTED: &str = "a Kafka share consumer rejected the record";
+const CLOSED: &str = "a Kafka share consumer closed its session without acknowledging the record";
 
 pub(super) fn script() -> Vec<Operation> {
     let queue = 0;
@@ -200,7 +201,9 @@ impl Run {
             self.adopt_lost_jobs(topic, queue).await?;
         }
 
-        for (epoch, (offset, count)) in (1..).zip(fetched.records) {
+        let mut epoch = 0;
+        for (offset, count) in fetched.records {
+            epoch += 1;
             let acks = [(offset, kind)];
             let request = ShareFetch {
                 epoch,
@@ -235,8 +238,31 @@ impl Run {
             self.topics[topic].queues[queue].jobs.insert(position, job);
             if !is_retried && verdict != Verdict::Done {
                 let reason = if kind == REJECT { REJECTED } else { RELEASED };
-                self.await_dead_letter(topic, queue, position, (attempt, reason))
-                    .await?;
+
+                // A broker that stops meanwhile releases the session's other jobs.
+                let mut is_broken = false;
+                if !self.was_calm {
+                    self.caller.await_health().await?;
+                    epoch += 1;
+                    let probe = ShareFetch {
+                        epoch,
+                        records_max: 0,
+                        ..opening
+                    };
+                    is_broken = !probe.send(&mut kafka).await.is_ok_and(|it| it.code == 0);
+                }
+                let mut dead = vec![(position, attempt, reason)];
+                if is_broken {
+                    for job in self.finish_last_attempts(topic, queue).await? {
+                        dead.push((job, ATTEMPTS_MAX, CLOSED));
+                    }
+                    self.adopt_lost_session(topic, queue, None).await?;
+                }
+
+                self.await_dead_letters(topic, queue, &dead).await?;
+                if is_broken {
+                    return Ok(());
+                }
             }
         }
         self.reach("a share consumer acknowledges a job", must_deliver);
