@@ -380,6 +380,7 @@ impl Benchmark<'_> {
                     .insert(target.topic.clone(), bulk.context("timed out")??);
             }
         }
+        super::mixed::equalize(self.bulk.values_mut());
         Ok(targets)
     }
 

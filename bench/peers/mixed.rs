@@ -4,6 +4,7 @@
 use super::drive;
 use super::load::{BULK_BATCH, BULK_BYTES, Shape, Via};
 use super::paced::{self, Schedule};
+use super::server::Kind;
 use super::target::Target;
 use anyhow::bail;
 use std::cell::Cell;
@@ -66,6 +67,18 @@ impl Bulk {
             self.top_rate * BULK_BYTES as f64 / 1e6,
         );
         Ok(())
+    }
+}
+
+/// Gives all builds of Pubsub the lowest of their top rates. The rates are noisy, and the build
+/// with more bulk traffic would seem slower.
+pub(crate) fn equalize<'a>(all: impl Iterator<Item = &'a mut Bulk>) {
+    let builds: Vec<_> = all
+        .filter(|it| matches!(it.target.system.kind, Kind::Pubsub))
+        .collect();
+    let lowest = builds.iter().map(|it| it.top_rate).fold(f64::MAX, f64::min);
+    for bulk in builds {
+        bulk.top_rate = lowest;
     }
 }
 
