@@ -179,8 +179,8 @@ async function signalled(program, signal) {
   const ended = once(child, 'exit');
   const said = [];
   for await (const line of createInterface(child.stdout)) {
-    if (line === 'ready') child.kill(signal);
-    else said.push(line.trim());
+    if (line !== 'ready') said.push(line.trim());
+    else if (signal) child.kill(signal);
   }
   return { said, ended: await ended };
 }
