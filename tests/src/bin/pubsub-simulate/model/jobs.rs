@@ -98,8 +98,19 @@ impl Run {
                 model.queues[queue].group, position.0, position.1, model.name
             );
             let found = self.caller.get(self.via, &path).await?;
+
+            // After a reset, a redriven copy is skipped once its replayed original is finished.
+            let original = found["record"]["headers"]["dead-letter-offset"].as_str();
+            let original = original.and_then(|offset| {
+                model.queues[queue]
+                    .jobs
+                    .get(&(position.0, offset.parse().ok()?))
+            });
+            let is_skipped = found["state"] == "finished"
+                && model.may_skip(queue, position)
+                && original == Some(&Job::Finished);
             ensure!(
-                states.iter().any(|state| found["state"] == *state),
+                is_skipped || states.iter().any(|state| found["state"] == *state),
                 "not {states:?}: {found}"
             );
             model.record(position).check_http(&found["record"])?;

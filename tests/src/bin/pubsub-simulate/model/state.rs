@@ -203,7 +203,7 @@ impl Topic {
 
     /// Returns whether a queue may skip a job. Compaction may have removed it. Or it is a redriven
     /// copy of a job that a reset replays, and the outcome depends on when the queue next scanned.
-    fn may_skip(&self, queue: usize, position: Position) -> bool {
+    pub(super) fn may_skip(&self, queue: usize, position: Position) -> bool {
         let queue = &self.queues[queue];
         let letter = queue.copies.get(&position);
         let is_replayed = letter.is_some_and(|letter| queue.replayed.contains(letter));
