@@ -41,6 +41,8 @@ use views::Views;
 /// The interval at which the replica task removes the appends whose publishers have stopped
 /// waiting.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
+/// With fewer waiting publishers, there is too little to merge to pay for the latency of a yield.
+const BUSY_PUBLISHERS: usize = 4;
 
 type AppendResult = Result<Appended, AppendError>;
 
@@ -566,7 +568,9 @@ impl ReplicasTask {
 
             // A task that waits for its inbox runs as soon as one publisher wakes it, and would flush
             // each record alone. Letting the other ready tasks run first merges their records.
-            tokio::task::yield_now().await;
+            if self.publishers.len() >= BUSY_PUBLISHERS {
+                tokio::task::yield_now().await;
+            }
         }
         Ok(())
     }
