@@ -43,7 +43,6 @@ use destination::Destination;
 use format::{
     FORMAT_CHUNKED, FORMAT_CHUNKED_EXTENDED, FORMAT_STORED, is_extended_queue, is_extended_topic,
 };
-
 use indicatif::{HumanBytes, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use manifest::{at_path, now};
 use outage::Outage;

@@ -174,8 +174,12 @@ impl<'a> Pending<'a> {
         if self.by_id.values().any(|one| end_of(one).is_some()) {
             let deadline = Instant::now() + DELIVERY_WAIT;
             self.read_deliveries(outage).await;
+
+            // A delivery that begins from now on lies above the saved ends.
             let is_open = |one: &Stored| one.is_claimed && end_of(one).is_some();
-            while self.by_id.values().any(is_open) && Instant::now() < deadline {
+            let open = self.by_id.iter().filter(|(_, one)| is_open(one));
+            let open: Vec<u64> = open.map(|(id, _)| *id).collect();
+            while open.iter().any(|id| self.by_id[id].is_claimed) && Instant::now() < deadline {
                 tokio::time::sleep(POLL_PAUSE).await;
                 self.read_deliveries(outage).await;
             }
