@@ -78,6 +78,8 @@ impl Run {
         let failures = self.caller.failures();
         let taken = self.caller.call_once(self.via, "POST /take", body).await?;
         let taken = taken.unwrap_or_default();
+        let jobs_of = |topic: &usize| self.topics[*topic].queues[queue].jobs.clone();
+        let known_jobs: Vec<_> = topics.iter().map(jobs_of).collect();
         for job in items(&taken["records"]) {
             let topic = self.topic_among(topics, &taken)?;
             let position = position_of(job)?;
@@ -92,8 +94,20 @@ impl Run {
             self.caller.await_health().await?;
         }
         if has_failed || !self.was_calm {
-            for topic in topics {
-                self.adopt_lost_jobs(*topic, queue).await?;
+            for (&topic, known) in topics.iter().zip(known_jobs) {
+                // A superseded job that this response seems to have skipped may be in a lost one.
+                let jobs = &mut self.topics[topic].queues[queue].jobs;
+                let skipped: Vec<_> = jobs
+                    .extract_if(.., |at, job| {
+                        *job == Job::Finished && !known.contains_key(at)
+                    })
+                    .collect();
+                self.adopt_lost_jobs(topic, queue).await?;
+
+                let jobs = &mut self.topics[topic].queues[queue].jobs;
+                for (position, job) in skipped {
+                    jobs.entry(position).or_insert(job);
+                }
             }
         }
         Ok(taken)
