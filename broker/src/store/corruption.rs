@@ -68,7 +68,7 @@ impl Corruption {
         }
     }
 
-    pub(super) fn remove(&self, partition: TopicPartition, offset: Offset) {
+    pub(crate) fn remove(&self, partition: TopicPartition, offset: Offset) {
         let mut all = self.lock();
         if all
             .get_mut(&partition)

@@ -89,8 +89,8 @@ async fn repair_all(broker: &Broker) -> BTreeSet<(TopicPartition, Offset)> {
     failed
 }
 
-/// Repairs one batch, and returns whether it is now intact or deleted. Adds the segment that held
-/// the corrupt batch to `segments`.
+/// Repairs one batch, and returns whether it is now intact, deleted or unused. Adds the segment
+/// that held the corrupt batch to `segments`.
 async fn repair(
     broker: &Broker,
     partition: TopicPartition,
@@ -155,7 +155,12 @@ async fn repair(
             return Ok(true);
         }
     }
-    Ok(false)
+    // A replica that has moved away is not read, and keeps batches that the others have deleted.
+    let has_moved = !entry.replicas.contains(&broker.id());
+    if has_moved {
+        store.corruption().remove(partition, offset);
+    }
+    Ok(has_moved)
 }
 
 fn topic_name(image: &Image, partition: TopicPartition) -> Option<&str> {
