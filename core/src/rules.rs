@@ -220,6 +220,8 @@ pub enum Weakening {
     /// A candidate ignores a voter's proof that its volume is an old copy
     /// (`most_voters_are_rolled_back`).
     OldCopiesElect,
+    /// A controller counts old copies toward its majority (`controller_hears_only_old_copies`).
+    OldCopiesKeepController,
     /// An unfit controller that cannot commit keeps sending heartbeats
     /// (`controller_loses_large_packets`).
     StuckControllerStays,

@@ -78,6 +78,7 @@ const SUPPORTED: &[Weakening] = &[
     Weakening::TombstonesRemovedAlone,
     Weakening::RepairMixesLogs,
     Weakening::OldCopiesElect,
+    Weakening::OldCopiesKeepController,
     Weakening::StuckControllerStays,
 ];
 

@@ -235,6 +235,23 @@ impl Control {
         }
     }
 
+    /// Returns whether a process could vote for the newest proposal. A voter on an old copy of its
+    /// volume answers heartbeats too, but must not keep a controller in office that cannot commit.
+    fn could_accept(&self, leading: &Leading, voter: Voter, run_id: RunId) -> bool {
+        let pending = leading.registrations.get(&voter.id);
+        let proposal = leading.inflight.as_ref();
+        let is_old_copy = pending
+            .is_some_and(|it| it.run_id == run_id && self.is_old_copy(voter, it.start()))
+            || proposal.is_some_and(|it| it.image.is_rolled_back(voter.id, voter.storage_id));
+
+        self.votes_in(&leading.current, voter.id, voter.storage_id)
+            && (!is_old_copy
+                || self
+                    .config
+                    .rules
+                    .without(Weakening::OldCopiesKeepController))
+    }
+
     pub(super) fn on_ack(
         &mut self,
         now: Mono,
@@ -258,7 +275,11 @@ impl Control {
         };
         let votes = match &self.election.role {
             Role::Leading(leading) if leading.epoch == *epoch => {
-                self.votes_in(&leading.current, from, storage)
+                let voter = Voter {
+                    id: from,
+                    storage_id: storage,
+                };
+                self.could_accept(leading, voter, *run_id)
             }
             _ => return,
         };

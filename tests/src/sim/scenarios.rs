@@ -379,6 +379,10 @@ pub const NAMED: &[Scenario] = &[
         "most_voters_are_rolled_back",
         volumes::most_voters_are_rolled_back,
     ),
+    three(
+        "controller_hears_only_old_copies",
+        volumes::controller_hears_only_old_copies,
+    ),
     three("disk_full_voter_grants", volumes::disk_full_voter_grants),
     three(
         "pod_new_ip_old_ip_reused",

@@ -62,6 +62,7 @@ mutants! {
     trusting_an_old_copy_is_found: OldCopyTrusted in "pv_rollback" x 5;
     trusting_an_old_copy_s_vote_is_found: OldCopyTrusted in "pv_rollback_of_a_voter" x 20;
     an_election_among_old_copies_is_found: OldCopiesElect in "most_voters_are_rolled_back" x 5;
+    a_majority_of_old_copies_is_found: OldCopiesKeepController in "controller_hears_only_old_copies" x 5;
     a_stuck_controller_is_found: StuckControllerStays in "controller_loses_large_packets" x 5;
     reading_any_level_is_found: AnyFeatureLevel in "mixed_version_drops_field" x 2;
     founding_by_majority_is_found: GenesisByMajority in "two_amnesiacs_found_a_cluster" x 5;

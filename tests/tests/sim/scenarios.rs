@@ -117,6 +117,7 @@ scenarios! {
     pv_rollback
     pv_rollback_of_a_voter
     most_voters_are_rolled_back
+    controller_hears_only_old_copies
     controller_loses_large_packets
     disk_full_voter_grants
     pod_new_ip_old_ip_reused

@@ -160,6 +160,28 @@ pub(super) fn most_voters_are_rolled_back(world: &mut World) -> Flow {
     })
 }
 
+/// Both other voters return on old copies before the controller misses them. It can commit nothing,
+/// and a recovery is refused for as long as it stays in office.
+pub(super) fn controller_hears_only_old_copies(world: &mut World) -> Flow {
+    cast(world)?;
+    for id in world.ids() {
+        world.copy_volume(id);
+    }
+    whole(world)?;
+    world.run_for(1_000)?;
+
+    let controller = controller_but(world, None)?;
+    for id in world.ids().into_iter().filter(|id| *id != controller) {
+        world.roll_volume_back(id);
+        world.start(id);
+    }
+    world.run_for(10_000)?;
+    let controllers = world.controllers();
+    world.expect(controllers.is_empty(), Invariant::V1, || {
+        format!("{controllers:?} is in office without a majority")
+    })
+}
+
 /// Candidates repeatedly request votes from voters whose disks are full. Those voters cannot store
 /// their votes.
 pub(super) fn disk_full_voter_grants(world: &mut World) -> Flow {

@@ -119,3 +119,29 @@ fn every_broker_learns_of_a_full_disk_and_of_voters_on_one_node() {
         status(cluster, 1).risks.warnings().is_empty()
     });
 }
+
+#[test]
+fn a_controller_that_only_old_copies_answer_resigns_so_that_recovery_can_start() {
+    // The delay decides whether the stuck proposal fences the old processes or registers the new.
+    for down_ms in [0, 200, 400, 800] {
+        let mut cluster = Cluster::ready(&[1, 2, 3]);
+        let copies = [1, 2].map(|id| (id, cluster.nodes[&b(id)].disk.clone()));
+        for id in [1, 2] {
+            cluster.kill(id);
+            cluster.start(id);
+            cluster.until(10_000, |cluster| cluster.all_registered(&[1, 2, 3]));
+            cluster.run(1_000);
+        }
+
+        [1, 2].into_iter().for_each(|id| cluster.kill(id));
+        cluster.run(down_ms);
+        for (id, copy) in copies {
+            cluster.disks.insert(b(id), copy);
+            cluster.start(id);
+        }
+        cluster.run(20_000);
+        assert_eq!(cluster.controller(), None, "down for {down_ms} ms");
+        cluster.found_anew(3, &[1, 2]).unwrap();
+        cluster.until(20_000, |cluster| cluster.all_registered(&[1, 2, 3]));
+    }
+}
