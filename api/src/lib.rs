@@ -7,6 +7,8 @@
 
 pub mod access;
 pub mod backup;
+#[doc(hidden)]
+pub mod by_broker;
 pub mod dedup;
 mod deprecated;
 #[warn(missing_docs)]

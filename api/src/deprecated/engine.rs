@@ -1,8 +1,6 @@
 //! The types of the engine that released signatures mention, as plain data with the fields that they
 //! had in 0.3.0. Programs cannot name them, but can deserialize them and read their fields.
 
-mod by_broker;
-
 use crate::access::{GrantSpec, GrantSpecs, Identity};
 use crate::ids::{
     At, BrokerEpoch, BrokerId, ClusterId, GroupId, LeaderEpoch, Offset, PartEpoch, RunId,
@@ -58,9 +56,9 @@ pub struct Image {
     pub at: At,
     pub hash: ImageHash,
     pub feature_level: u16,
-    #[serde(with = "by_broker")]
+    #[serde(deserialize_with = "crate::by_broker::deserialize")]
     pub voters: BTreeMap<BrokerId, StorageId>,
-    #[serde(with = "by_broker")]
+    #[serde(deserialize_with = "crate::by_broker::deserialize")]
     pub brokers: BTreeMap<BrokerId, BrokerEntry>,
     pub topics: BTreeMap<TopicId, Arc<TopicEntry>>,
     pub tombstones: BTreeMap<TopicId, u64>,
@@ -111,7 +109,7 @@ pub enum Op {
         id: TopicId,
     },
     SetVoters {
-        #[serde(with = "by_broker")]
+        #[serde(deserialize_with = "crate::by_broker::deserialize")]
         voters: BTreeMap<BrokerId, StorageId>,
     },
     SetGrant {

@@ -7,7 +7,6 @@
 
 mod balancing;
 mod broker;
-mod by_broker;
 mod entries;
 mod stored;
 mod tenants;
@@ -85,10 +84,10 @@ pub struct Image {
     pub feature_level: u16,
     /// The voters and their volumes. An image is committed once a majority of the voters have
     /// accepted it.
-    #[serde(with = "by_broker")]
+    #[serde(deserialize_with = "pubsub_api::by_broker::deserialize")]
     pub voters: BTreeMap<BrokerId, StorageId>,
     /// Every broker that has registered and has not been removed by an administrator.
-    #[serde(with = "by_broker")]
+    #[serde(deserialize_with = "pubsub_api::by_broker::deserialize")]
     pub brokers: BTreeMap<BrokerId, BrokerEntry>,
     /// The existing topics.
     pub topics: Topics,
@@ -159,7 +158,7 @@ pub enum Op {
     DeleteTopic { id: TopicId },
     /// Replaces the set of voters. At most one voter may be added or removed at a time.
     SetVoters {
-        #[serde(with = "by_broker")]
+        #[serde(deserialize_with = "pubsub_api::by_broker::deserialize")]
         voters: BTreeMap<BrokerId, StorageId>,
     },
     /// Creates, replaces or deletes a grant.

@@ -3,7 +3,6 @@
 
 use crate::ids::BrokerId;
 use serde::de::{self, Deserialize, Deserializer, Visitor};
-use serde::ser::{Serialize, Serializer};
 use std::collections::BTreeMap;
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -32,14 +31,7 @@ impl<'de> Deserialize<'de> for Key {
     }
 }
 
-pub(super) fn serialize<V: Serialize, S: Serializer>(
-    map: &BTreeMap<BrokerId, V>,
-    to: S,
-) -> Result<S::Ok, S::Error> {
-    map.serialize(to)
-}
-
-pub(super) fn deserialize<'de, V: Deserialize<'de>, D: Deserializer<'de>>(
+pub fn deserialize<'de, V: Deserialize<'de>, D: Deserializer<'de>>(
     from: D,
 ) -> Result<BTreeMap<BrokerId, V>, D::Error> {
     let map = BTreeMap::<Key, V>::deserialize(from)?;
