@@ -2,6 +2,7 @@
 
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
 
 /// Starts watching for SIGTERM, SIGINT and, if enabled, the end of standard input. The future
 /// returns which one occurred. Standard input ends even if the parent process is killed.
@@ -18,6 +19,18 @@ pub fn requested(on_stdin_eof: bool) -> std::io::Result<impl Future<Output = &'s
             () = input_ended(), if on_stdin_eof => "end of standard input",
         }
     })
+}
+
+/// Like [`requested`], but cancels the returned token.
+pub fn token(on_stdin_eof: bool) -> std::io::Result<CancellationToken> {
+    let requested = requested(on_stdin_eof)?;
+    let stop = CancellationToken::new();
+    let cancelled = stop.clone();
+    tokio::spawn(async move {
+        requested.await;
+        cancelled.cancel();
+    });
+    Ok(stop)
 }
 
 async fn input_ended() {

@@ -48,7 +48,7 @@ pub fn cli_main(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
         .build()
         .context("start the async runtime")?;
     runtime.block_on(async move {
-        let stop = stop_token(stop_on_stdin_eof)?;
+        let stop = pubsub_client::stop::token(stop_on_stdin_eof).context("watch for signals")?;
         let discovery = Discovery::start(config, stop).await?;
         discovery.stopped().await
     })
@@ -213,16 +213,4 @@ fn start_log() {
     let log = log.with_target(false).with_ansi(colours);
     // If a process that embeds the service has already set up logging, its logger is used.
     let _ = log.try_init();
-}
-
-/// Returns a token that is cancelled when the process is asked to stop.
-fn stop_token(on_stdin_eof: bool) -> anyhow::Result<CancellationToken> {
-    let requested = pubsub_client::stop::requested(on_stdin_eof).context("watch for signals")?;
-    let stop = CancellationToken::new();
-    let cancelled = stop.clone();
-    tokio::spawn(async move {
-        requested.await;
-        cancelled.cancel();
-    });
-    Ok(stop)
 }

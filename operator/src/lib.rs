@@ -41,7 +41,6 @@ use clap::Parser;
 use config::{Arguments, Command, Config, Installation};
 use std::ffi::OsString;
 use std::io::Write;
-use tokio_util::sync::CancellationToken;
 
 /// Runs the program until it is done, or until SIGTERM or SIGINT. `args` begins with the program's
 /// name.
@@ -69,7 +68,7 @@ pub fn cli_main(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
             runtime()?.block_on(zone::write(&node, &file))
         }
         Command::Gate(arguments) => runtime()?.block_on(async move {
-            let stop = stop_token(false)?;
+            let stop = pubsub_client::stop::token(false).context("watch for signals")?;
             gate::serve(kubernetes().await?, arguments, stop).await
         }),
         Command::Run(arguments) => {
@@ -77,7 +76,8 @@ pub fn cli_main(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
             let stop_on_stdin_eof = arguments.stop_on_stdin_eof;
             let config = Config::try_from(*arguments)?;
             runtime()?.block_on(async move {
-                let stop = stop_token(stop_on_stdin_eof)?;
+                let stop =
+                    pubsub_client::stop::token(stop_on_stdin_eof).context("watch for signals")?;
                 run::run(config, stop).await
             })
         }
@@ -106,18 +106,6 @@ fn start_log(format: &str) {
         let colours = std::io::IsTerminal::is_terminal(&std::io::stderr());
         log.with_target(false).with_ansi(colours).try_init()
     };
-}
-
-/// Returns a token that is cancelled when the process is asked to stop.
-fn stop_token(on_stdin_eof: bool) -> anyhow::Result<CancellationToken> {
-    let requested = pubsub_client::stop::requested(on_stdin_eof).context("watch for signals")?;
-    let stop = CancellationToken::new();
-    let cancelled = stop.clone();
-    tokio::spawn(async move {
-        requested.await;
-        cancelled.cancel();
-    });
-    Ok(stop)
 }
 
 /// Creates a client for the API server from the kubeconfig or the in-cluster configuration.
