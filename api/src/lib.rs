@@ -15,6 +15,8 @@ mod deprecated;
 pub mod filter;
 #[warn(missing_docs)]
 pub mod ids;
+#[doc(hidden)]
+pub mod image_hash;
 pub mod leave;
 pub mod limits;
 pub mod lookup;
