@@ -2,7 +2,7 @@
 
 use crate::connection::Connection;
 use crate::exit::Failure;
-use crate::output::{OutputArgs, escaped, or_dash, table};
+use crate::output::{OutputArgs, shortened, table};
 use crate::subscribe::format::one_line;
 use crate::subscribe::start::shown;
 use crate::topic::confirmed;
@@ -154,8 +154,8 @@ fn listed(page: &DelayedList) -> String {
             record.id.clone(),
             shown(record.due_ms),
             record.partition.to_string(),
-            or_dash(record.key.as_deref().map(cell)),
-            cell(&one_line(record.value.get())),
+            shortened(record.key.as_deref().unwrap_or("-"), CELL_CHARS_MAX),
+            shortened(&one_line(record.value.get()), CELL_CHARS_MAX),
         ]);
     }
     let summary = format!(
@@ -166,12 +166,5 @@ fn listed(page: &DelayedList) -> String {
     match &page.next {
         Some(next) => format!("{summary}; continue with --after={next}"),
         None => summary,
-    }
-}
-
-fn cell(text: &str) -> String {
-    match text.char_indices().nth(CELL_CHARS_MAX) {
-        Some((end, _)) => format!("{}…", escaped(&text[..end])),
-        None => escaped(text).into_owned(),
     }
 }

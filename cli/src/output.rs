@@ -179,3 +179,11 @@ pub(crate) fn list<T: Display>(values: impl IntoIterator<Item = T>) -> String {
 pub(crate) fn or_dash<T: Display>(value: Option<T>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
+
+/// Like [`escaped`], but ends with an ellipsis after `chars_max` characters.
+pub(crate) fn shortened(text: &str, chars_max: usize) -> String {
+    match text.char_indices().nth(chars_max) {
+        Some((end, _)) => format!("{}…", escaped(&text[..end])),
+        None => escaped(text).into_owned(),
+    }
+}

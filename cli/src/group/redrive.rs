@@ -3,7 +3,7 @@
 use super::{RETRY_DEADLINE, group_name, known};
 use crate::connection::Connection;
 use crate::exit::Failure;
-use crate::output::{OutputArgs, escaped, table};
+use crate::output::{OutputArgs, escaped, shortened, table};
 use crate::subscribe::start::shown;
 use clap::Args;
 use pubsub_client::redrive::DeadLetterQuery;
@@ -143,8 +143,8 @@ fn listing(page: &DeadLetterPage) -> String {
             shown(letter.ts_ms),
             letter.attempts.to_string(),
             redriven_cell(letter).to_owned(),
-            cell(letter.key.as_deref().unwrap_or("-")),
-            cell(letter.value.get()),
+            shortened(letter.key.as_deref().unwrap_or("-"), CELL_CHARS_MAX),
+            shortened(letter.value.get(), CELL_CHARS_MAX),
             escaped(&letter.reason).into_owned(),
         ]);
     }
@@ -165,13 +165,6 @@ fn redriven_cell(letter: &DeadLetter) -> &'static str {
         (_, true, _) => "no, discarded",
         (.., true) => "no, processed",
         _ => "no",
-    }
-}
-
-fn cell(text: &str) -> String {
-    match text.char_indices().nth(CELL_CHARS_MAX) {
-        Some((end, _)) => format!("{}…", escaped(&text[..end])),
-        None => escaped(text).into_owned(),
     }
 }
 

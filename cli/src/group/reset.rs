@@ -4,7 +4,7 @@ use super::{RETRY_DEADLINE, group_name, known};
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, table};
-use crate::subscribe::start::{meant_as, place, text_of};
+use crate::subscribe::start::{meant_as, place};
 use clap::{ArgGroup, Args};
 use pubsub_client::admin::Admin;
 use pubsub_client::consumer::Start;
@@ -46,7 +46,7 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), Failure> {
     let mut request = ResetGroupRequest {
         topic: args.topic,
         partitions: (!args.partitions.is_empty()).then_some(args.partitions),
-        to: ResetTo::Text(text_of(args.to.unwrap_or(Start::Earliest))),
+        to: ResetTo::Text(args.to.unwrap_or(Start::Earliest).to_parameter()),
         dry_run: args.dry_run,
     };
     let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
@@ -81,7 +81,7 @@ async fn shifted(
         let rewind = ResetGroupRequest {
             topic,
             partitions: request.partitions.clone(),
-            to: ResetTo::Text(text_of(Start::Earliest)),
+            to: ResetTo::Text(Start::Earliest.to_parameter()),
             dry_run: true,
         };
         let reset = known(admin, admin.reset_group(group.as_str(), &rewind).await).await?;

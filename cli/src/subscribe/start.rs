@@ -49,16 +49,6 @@ pub(crate) fn moment(text: &str) -> Result<SystemTime, String> {
     read.map(SystemTime::from).ok_or_else(|| advice.to_owned())
 }
 
-/// Formats a position in a topic, such as an offset or a time, in the syntax that brokers accept.
-pub(crate) fn text_of(place: Start) -> String {
-    match place {
-        Start::Earliest | Start::Committed => "earliest".to_owned(),
-        Start::Latest => "latest".to_owned(),
-        Start::Offset(offset) => offset.to_string(),
-        Start::Timestamp(ms) => format!("timestamp:{ms}"),
-    }
-}
-
 /// Returns a hint if an implausibly large offset looks like a timestamp or a date.
 pub(crate) fn meant_as(offset: u64) -> Option<String> {
     if let Some((_, ms)) = time_meant(offset.into()) {

@@ -21,6 +21,19 @@ pub enum Start {
     Timestamp(i64),
 }
 
+impl Start {
+    /// Returns the position as brokers accept it for a reader that has no committed offset.
+    #[doc(hidden)]
+    pub fn to_parameter(self) -> String {
+        match self {
+            Self::Committed | Self::Earliest => "earliest".to_owned(),
+            Self::Latest => "latest".to_owned(),
+            Self::Offset(offset) => offset.to_string(),
+            Self::Timestamp(ms) => format!("timestamp:{ms}"),
+        }
+    }
+}
+
 /// How a topic is consumed.
 #[derive(Clone, Debug)]
 pub struct ConsumerConfig {

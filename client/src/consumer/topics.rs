@@ -2,7 +2,7 @@
 
 use super::heartbeat::Heartbeat;
 use super::reader::Reader;
-use super::{ConsumeError, ConsumerConfig, Start};
+use super::{ConsumeError, ConsumerConfig};
 use crate::filtering::with_filter;
 use crate::transport::{CallError, Request, Transport};
 use futures::future::join_all;
@@ -124,7 +124,7 @@ impl TopicsConsumer {
         let request = self
             .reader
             .topics_poll()
-            .query("from", text_of(self.config.start))
+            .query("from", self.config.start.to_parameter())
             .query_opt("position", self.position.as_ref())
             .query_opt("partition", self.config.partitions.first())
             .query_opt("prefer_replica", self.config.prefer_replica)
@@ -264,14 +264,5 @@ impl TopicsConsumer {
             self.transport.send(request).await?;
         }
         Ok(())
-    }
-}
-
-fn text_of(start: Start) -> String {
-    match start {
-        Start::Committed | Start::Earliest => "earliest".to_owned(),
-        Start::Latest => "latest".to_owned(),
-        Start::Offset(offset) => offset.to_string(),
-        Start::Timestamp(ms) => format!("timestamp:{ms}"),
     }
 }
