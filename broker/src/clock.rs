@@ -1,5 +1,7 @@
 //! Reads the wall clock, and derives a trusted time from it that ignores brief jumps of the clock.
 
+pub(crate) mod saved;
+
 use rustix::time::{ClockId, clock_gettime};
 use std::sync::{LazyLock, Mutex, PoisonError};
 
@@ -81,7 +83,7 @@ pub(crate) fn deletion_ms() -> Option<i64> {
 }
 
 /// Computes the trusted time, which is the monotonic (steady) clock plus an offset that follows the
-/// wall clock. This type cannot detect a wall clock that was already wrong at startup.
+/// wall clock. A wall clock that is wrong at startup is detected only with a [`saved`] time.
 struct Clock {
     offset_at_start: i64,
     offset: i64,

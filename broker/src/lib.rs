@@ -465,6 +465,7 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
         .as_deref()
         .map(Certificate::open)
         .transpose()?;
+    clock::saved::resume(&config.data_dir);
     let shared = Shared::new(&config);
     let upgrade_check = UpgradeCheck {
         me: shared.me,
@@ -570,6 +571,7 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
     tasks.spawn("replicas", |cancel| replicas_task.run(cancel));
     tasks.spawn("health", |cancel| health_task.run(cancel));
     tasks.spawn("groups", |cancel| groups_task.run(cancel));
+    tasks.spawn("clock", |cancel| clock::saved::run(config.data_dir, cancel));
     tasks.spawn("scrub", |cancel| {
         tasks::scrub::run(broker.clone(), config.scrub_period, cancel)
     });
