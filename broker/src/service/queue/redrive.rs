@@ -73,15 +73,7 @@ async fn run(
         return Ok(totals);
     };
 
-    // A lagging replica, for example after a failover, could make the redrive stop before the
-    // newest dead letters. So first get the end of the acknowledged records from each leader.
-    // `bounds` fails if it reads from a replica that has not reached that end.
-    let acknowledged = if after.is_none() {
-        source.acknowledged_ends().await?
-    } else {
-        vec![]
-    };
-    let bounds = source.bounds(&acknowledged).await?;
+    let bounds = source.bounds().await?;
     let position = match after {
         Some(position) if position.ends.is_empty() => return Err(cursor::invalid("body")),
         Some(position) => position,

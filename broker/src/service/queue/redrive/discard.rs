@@ -58,8 +58,7 @@ async fn run(
         result.skipped = beyond(Some(&selection), &[]);
         return Ok(result);
     };
-    let acknowledged = source.acknowledged_ends().await?;
-    let bounds = source.bounds(&acknowledged).await?;
+    let bounds = source.bounds().await?;
 
     // Only existing dead letters are discarded. Otherwise a mistyped offset would discard a dead
     // letter that is written later.

@@ -75,7 +75,7 @@ pub(crate) async fn list(
         return Ok(listing);
     };
     let mut position = after.unwrap_or_else(|| Position::start(&source.dead_letters));
-    let bounds = source.bounds(&[]).await?;
+    let bounds = source.bounds().await?;
     // Fetch the offsets that are marked as redriven. If `Feature::Redrive` is not enabled yet,
     // nothing can have been redriven, so skip the request.
     let marks = if service.reaches(Feature::Redrive) {

@@ -155,7 +155,7 @@ impl Source<'_> {
 
     /// Returns, for each partition of the dead-letter topic, an offset that is above all
     /// acknowledged records.
-    pub(super) async fn acknowledged_ends(&self) -> ServiceResult<Vec<Offset>> {
+    async fn acknowledged_ends(&self) -> ServiceResult<Vec<Offset>> {
         let mut views = Vec::new();
         for partition in 0..self.dead_letters.partitions() {
             views.push(leader_view(
@@ -173,13 +173,14 @@ impl Source<'_> {
         Ok(views.iter().map(|view| view.ends().acked_end).collect())
     }
 
-    /// Returns the range of readable offsets in each partition of the dead-letter topic. `ends` may
-    /// give a minimum end offset for each partition.
+    /// Returns the range of readable offsets in each partition of the dead-letter topic. The ranges
+    /// cover all acknowledged dead letters.
     ///
     /// # Errors
-    /// 503 if a partition is offline, or if the responding replica's high watermark is below that
-    /// minimum.
-    pub(super) async fn bounds(&self, ends: &[Offset]) -> ServiceResult<Vec<Range<Offset>>> {
+    /// 503 if a partition is offline, or if the responding replica lags, as after a restart.
+    pub(super) async fn bounds(&self) -> ServiceResult<Vec<Range<Offset>>> {
+        let ends = self.acknowledged_ends().await?;
+
         let partitions = 0..self.dead_letters.partitions();
         let cursors = partitions
             .map(|partition| Cursor::new(self.partition(partition), Offset::MAX))
@@ -194,7 +195,7 @@ impl Source<'_> {
             .pages
             .iter()
             .zip(ends)
-            .find(|((_, page), end)| page.high_watermark < **end)
+            .find(|((_, page), end)| page.high_watermark < *end)
         {
             return Err(unread(page.partition));
         }
