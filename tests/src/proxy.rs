@@ -11,6 +11,7 @@
 //! While a broker is not listening, its proxy does not listen either. Connections are then refused,
 //! as they would be without the proxy, so the connecting peer knows that its request was not sent.
 
+use crate::cluster::ports;
 use anyhow::Context;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -89,7 +90,7 @@ impl Proxies {
             .context("the proxies run until they are dropped")?;
         // The proxy only starts listening when the broker does. Bind once now to detect early
         // whether the port is in use.
-        drop(std::net::TcpListener::bind(listen).with_context(|| format!("listen on {listen}"))?);
+        ports::probe(listen).with_context(|| format!("listen on {listen}"))?;
         let gone = Arc::new(Notify::new());
         self.doors
             .lock()
@@ -395,7 +396,6 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use crate::cluster::ports;
 
     /// Connects through a proxy that may not have detected yet that its target is listening.
     async fn through(listen: SocketAddr, listener: &TcpListener) -> (TcpStream, TcpStream) {

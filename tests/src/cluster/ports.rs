@@ -3,8 +3,10 @@
 
 use rand::RngExt;
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Mutex, PoisonError};
+use tokio::net::TcpSocket;
 
 /// The first port that is allocated to test processes. The range lies below the system's ephemeral
 /// ports, so that an outgoing connection cannot take a stopped broker's port. It ends below 20,000,
@@ -25,9 +27,34 @@ pub fn free() -> SocketAddr {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .insert(port);
-        if new && TcpListener::bind(address).is_ok() {
+        if new && probe(address).is_ok() {
             return address;
         }
     }
     panic!("no free port between {FIRST} and {LAST}");
+}
+
+/// Binds `address` to find out whether it is in use.
+///
+/// The socket must not listen. A child that another thread is starting holds a copy of every socket
+/// until its `exec`, and the copy of a listener would keep the port in use after the probe.
+pub(crate) fn probe(address: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    Ok(socket)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::TcpListener;
+
+    #[test]
+    fn a_probe_detects_a_listener_but_does_not_block_one() {
+        let address = free();
+        let _inherited = probe(address).unwrap();
+        let _listener = TcpListener::bind(address).unwrap();
+        assert_eq!(probe(address).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+    }
 }
