@@ -1,6 +1,7 @@
 // Publishing: once each, to whichever broker answers.
 
-import { MalformedAnswer, PartlyPublished, PubsubError, Refused, Unavailable, refusedWith } from './errors.js';
+import { MalformedAnswer, PartlyPublished, PubsubError, refusedWith } from './errors.js';
+import { Lane, RECORDS_MAX } from './lane.js';
 import { FLAG, MILLISECONDS, OBJECT, ANYTHING, WHOLE, checked, oneOf, segment, shown } from './options.js';
 import { partitionOfKey, toWire } from './records.js';
 import { RECORD_OPTIONS, canShare, lacksDeduplication, sendingOf, withKey } from './sending.js';
@@ -14,11 +15,9 @@ import { randomId } from './transport.js';
  * @typedef {import('./transport.js').Reply} Reply
  * @typedef {import('./transport.js').Request} Request
  * @typedef {import('./sending.js').Sending} Sending
- */
-
-/**
- * The JSON of a record or a request, with and without the trace headers that the client added.
- * @typedef {{ traced: string, untraced: string }} Wire
+ * @typedef {import('./lane.js').Publish} Publish
+ * @typedef {import('./lane.js').Wire} Wire
+ * @typedef {{ partition: number, headers: Record<string, string> }} Sequence The place of a request in its lane.
  */
 
 /**
@@ -45,73 +44,16 @@ const OPTIONS = {
 const PUBLISH_OPTIONS = { key: ANYTHING, headers: OBJECT, ...RECORD_OPTIONS };
 /** How much longer than the broker's own limit an answer is waited for. */
 const ANSWER_SLACK_MS = 2_000;
-/** Most records, and about the most characters, of one request of `publishMany`. */
-const RECORDS_MAX = 1_000;
+/** About the most characters of one request of `publishMany`. */
 const CHARACTERS_MAX = 1 << 20;
-const SEQUENCE_MAX = 2 ** 32 - 1;
-const EPOCH_MAX = 2 ** 16 - 1;
 /** A topic may grow: how many partitions it has, which decides where a key goes, is looked up this often. */
 const COUNT_EVERY_MS = 60_000;
 /** After a cluster has refused an idempotency key as unsupported, none is generated for this long. */
 const UPGRADE_CHECK_EVERY_MS = 60_000;
-/** The broker has seen the sequence. Reusing it could get other records acknowledged as duplicates, without being stored. */
-const SEQUENCE_CONFLICTS = ['DUPLICATE_SEQUENCE', 'PRODUCER_FENCED'];
 /** Errors after which the topic is looked up again. One whose partitioner was changed reports an invalid partition. */
 const STALE_METADATA = ['TOPIC_NOT_FOUND', 'PARTITION_NOT_FOUND', 'VALIDATION_FAILED'];
 
-/** One partition as an idempotent producer sees it. One request is under way there at a time. */
-class Lane {
-  #id;
-  #epoch = 0;
-  #sequence = 0;
-  /** The last request may have been stored, or the broker may expect another sequence. */
-  #uncertain = false;
-  /** @type {Promise<unknown>} */
-  #last = Promise.resolve();
-
-  /** @param {string} id */
-  constructor(id) {
-    this.#id = id;
-  }
-
-  /**
-   * Runs what needs the lane once everything before it has ended.
-   * @template T
-   * @param {() => Promise<T>} act
-   * @returns {Promise<T>}
-   */
-  inTurn(act) {
-    const result = this.#last.then(act);
-    this.#last = result.catch(() => {});
-    return result;
-  }
-
-  /**
-   * Returns the headers of the next `count` records, which are about to be sent.
-   * @param {number} count
-   */
-  begin(count) {
-    if (this.#uncertain || this.#sequence + count > SEQUENCE_MAX) {
-      // A higher epoch also fences what may still be under way.
-      [this.#sequence, this.#epoch] = [0, this.#epoch + 1];
-      if (this.#epoch > EPOCH_MAX) [this.#id, this.#epoch] = [randomId(), 0];
-    }
-    this.#uncertain = true;
-    return { 'producer-id': this.#id, 'producer-epoch': String(this.#epoch), 'producer-seq': String(this.#sequence) };
-  }
-
-  /** @param {number} count */
-  stored(count) {
-    this.#sequence += count;
-    this.#uncertain = false;
-  }
-
-  refused() {
-    this.#uncertain = false;
-  }
-}
-
-/** Publishes to one topic, with one request a partition under way. */
+/** Publishes to one topic. Concurrent calls share requests if the producer is idempotent. */
 export class Producer {
   #transport;
   #topic;
@@ -184,7 +126,7 @@ export class Producer {
     const text = this.#textOf(record, untraced);
     const sending = sendingOf(record, this.#options);
     const until = this.#deadline();
-    return this.#deliver(await this.#place(record, sending, undefined, until), undefined, text, sending, until);
+    return this.#deliver(await this.#place(record, sending, undefined, until), { records: [text], isList: false, sending, until });
   }
 
   /** @param {NewRecord[]} records @param {NewRecord[]} untraced */
@@ -256,25 +198,32 @@ export class Producer {
    */
   #sendPiece(partition, texts, sending) {
     // The same body as `publish` sends, so that either call can repeat the other.
-    if (sending.isAlone) return this.#deliver(partition, undefined, texts[0], sending, this.#deadline());
-    const traced = `{"records":[${texts.map((text) => text.traced).join()}]}`;
-    const isTraced = texts.some((text) => text.traced !== text.untraced);
-    const untraced = isTraced ? `{"records":[${texts.map((text) => text.untraced).join()}]}` : traced;
-    return this.#deliver(partition, texts.length, { traced, untraced }, sending, this.#deadline());
+    return this.#deliver(partition, { records: texts, isList: !sending.isAlone, sending, until: this.#deadline() });
   }
 
   /**
-   * Sends a list of `count` records, or a single record if that is undefined, and returns one delivery for each.
+   * Publishes records, and returns one delivery for each.
    * @param {number | undefined} partition
-   * @param {number | undefined} count
-   * @param {Wire} body
-   * @param {Sending} sending
-   * @param {number} until
-   * @returns {Promise<Delivery[]>}
+   * @param {Publish} publish
    */
-  async #deliver(partition, count, body, sending, until) {
-    const reply = await this.#send(partition, count ?? 1, body, sending, until);
+  async #deliver(partition, publish) {
+    const deliveries =
+      this.#idempotent && partition !== undefined && !publish.sending.isDelayed
+        ? await this.#laneOf(partition).publish(publish)
+        : await this.#send(publish);
     await this.#transport.learn();
+    return deliveries;
+  }
+
+  /** @param {number} partition */
+  #laneOf(partition) {
+    const lane = this.#lanes.get(partition) ?? new Lane(this.#id, (publish, headers) => this.#send(publish, headers && { partition, headers }));
+    this.#lanes.set(partition, lane);
+    return lane;
+  }
+
+  /** @param {Reply} reply @param {Publish} publish @returns {Delivery[]} */
+  #deliveriesOf(reply, { records, isList, sending }) {
     const response = this.#transport.parse(reply);
     const outcome = { retries: reply.retries, ...(sending.idempotencyKey === undefined ? {} : { duplicate: response.duplicate === true }) };
     if (sending.isDelayed) {
@@ -283,12 +232,12 @@ export class Producer {
       this.#logWarnings(warnings);
       const warned = warnings.length > 0 ? { warnings } : {};
       const delayed = { partition: 0, offset: 0, dueMs: Number(response.due_ms), id: response.id, ...outcome, ...warned };
-      return Array.from({ length: count ?? 1 }, () => deliveryOf(delayed));
+      return records.map(() => deliveryOf(delayed));
     }
     /** @type {{ partition: number, offset: number }[]} */
-    const results = count === undefined ? [response] : (response.results ?? []);
-    if (results.length !== (count ?? 1)) {
-      throw new MalformedAnswer(reply.broker, `${count} records were sent, but the response has ${results.length} results`);
+    const results = isList ? (response.results ?? []) : [response];
+    if (results.length !== records.length) {
+      throw new MalformedAnswer(reply.broker, `${records.length} records were sent, but the response has ${results.length} results`);
     }
     return results.map((result) => deliveryOf({ partition: Number(result.partition), offset: Number(result.offset), ...outcome }));
   }
@@ -352,37 +301,30 @@ export class Producer {
   }
 
   /**
-   * @param {number | undefined} partition
-   * @param {number} count
-   * @param {Wire} body
-   * @param {Sending} sending
-   * @param {number} until
-   * @returns {Promise<Reply>}
+   * Sends one request.
+   * @param {Publish} publish
+   * @param {Sequence} [sequence]
    */
-  async #send(partition, count, body, { idempotencyKey, delayMs, deliverAtMs, isDelayed }, until) {
+  async #send(publish, sequence) {
+    const { idempotencyKey, delayMs, deliverAtMs, isDelayed } = publish.sending;
     // Brokers choose the partition of a record with an idempotency key, so that every repeat goes to the same one.
     const { acks, commitTimeoutMs, partition: fixed } = this.#options;
-    const begun = performance.now();
-    const plain = {
+    const request = {
       method: 'POST',
       path: `/topics/${encodeURIComponent(this.#topic)}/publish`,
       query: { acks, timeout_ms: commitTimeoutMs, partition: fixed, delay_ms: delayMs, deliver_at_ms: deliverAtMs },
       once: true,
       patienceMs: commitTimeoutMs + ANSWER_SLACK_MS,
-      deadlineMs: until - begun,
+      deadlineMs: publish.until - performance.now(),
     };
-    if (isDelayed && this.#idempotent && idempotencyKey === undefined) return this.#sendWithGeneratedKey(plain, body, until);
-    const request = idempotencyKey === undefined ? plain : withKey(plain, idempotencyKey);
-    if (!this.#idempotent || partition === undefined || isDelayed) return this.#post(request, body);
-    const lane = this.#lanes.get(partition) ?? new Lane(this.#id);
-    this.#lanes.set(partition, lane);
-    return lane.inTurn(async () => {
-      const now = performance.now();
-      if (begun < until && now >= until) throw new Unavailable(0, now - begun, 'the deadline passed while waiting for earlier publishes');
-      const due = { ...request, deadlineMs: until - now };
-      // A record with an idempotency key has no sequence number, but waits for its turn: records of one key stay in order.
-      return idempotencyKey === undefined ? this.#sendInSequence(due, body, lane, partition, count) : this.#post(due, body);
-    });
+    const body = publish.isList ? listOf(publish.records) : publish.records[0];
+
+    let reply;
+    if (sequence) reply = await this.#sendInSequence(request, body, sequence);
+    else if (idempotencyKey !== undefined) reply = await this.#post(withKey(request, idempotencyKey), body);
+    else if (isDelayed && this.#idempotent) reply = await this.#sendWithGeneratedKey(request, body, publish.until);
+    else reply = await this.#post(request, body);
+    return this.#deliveriesOf(reply, publish);
   }
 
   /**
@@ -417,20 +359,23 @@ export class Producer {
     return this.#post({ ...request, deadlineMs: until - performance.now() }, body);
   }
 
-  /** @param {Request} request @param {Wire} body @param {Lane} lane @param {number} partition @param {number} count */
-  async #sendInSequence(request, body, lane, partition, count) {
+  /** @param {Request} request @param {Wire} body @param {Sequence} sequence */
+  async #sendInSequence(request, body, { partition, headers }) {
     const query = { ...request.query, partition, partitioner: this.#partitioner };
     try {
-      const reply = await this.#post({ ...request, query, headers: lane.begin(count), once: false }, body);
-      lane.stored(count);
-      return reply;
+      return await this.#post({ ...request, query, headers, once: false }, body);
     } catch (error) {
-      if (error instanceof Refused && STALE_METADATA.includes(error.code)) this.#partitions = 0;
-      // What no broker took in time may have been refused for a gap in the sequence, which would stay.
-      if (error instanceof Refused && !SEQUENCE_CONFLICTS.includes(error.code)) lane.refused();
+      if (refusedWith(error, STALE_METADATA)) this.#partitions = 0;
       throw error;
     }
   }
+}
+
+/** @param {Wire[]} records @returns {Wire} */
+function listOf(records) {
+  const traced = `{"records":[${records.map((record) => record.traced).join()}]}`;
+  const isTraced = records.some((record) => record.traced !== record.untraced);
+  return { traced, untraced: isTraced ? `{"records":[${records.map((record) => record.untraced).join()}]}` : traced };
 }
 
 /**

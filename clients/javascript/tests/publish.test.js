@@ -57,10 +57,14 @@ test('records of one key stay in order while partitions are looked up', options,
 test('a publish whose time ran out behind others is not sent', options, async () => {
   const broker = new Stub();
   const producer = broker.client().producer('t', { partition: 0 });
-  broker.before = async () => advance(60_000);
-  const [first, ...others] = await Promise.allSettled([0, 1, 2].map((value) => producer.publish(value)));
-  assert.equal(first.status, 'fulfilled');
-  assert.ok(others.every(({ reason }) => reason instanceof Unavailable));
+  let others;
+  broker.before = async () => {
+    others ??= Promise.allSettled([1, 2].map((value) => producer.publish(value)));
+    await new Promise(setImmediate);
+    advance(60_000);
+  };
+  await producer.publish(0);
+  assert.ok((await others).every(({ reason }) => reason instanceof Unavailable));
   await producer.publish('later');
   assert.deepEqual(broker.log, [0, 'later']);
 });

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from typing import Any, Mapping, Optional
 
 __all__ = [
@@ -47,6 +48,13 @@ def _unpickled(kind: type[PubsubError], args: tuple[Any, ...]) -> PubsubError:
     error = kind.__new__(kind)
     error.args = args
     return error
+
+
+def copy_of(error: PubsubError) -> PubsubError:
+    """Return an error for one of several callers. Raising the same object in each would mix their tracebacks."""
+    own = copy.copy(error)
+    own.__cause__ = error.__cause__
+    return own
 
 
 class Refused(PubsubError):

@@ -7,7 +7,7 @@ import logging
 import random
 import time
 import uuid
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any, Iterable, Mapping, Optional, Sequence, Union
 
@@ -16,19 +16,17 @@ import httpx
 from . import checks, cooldown
 from .errors import (
     MalformedAnswer,
-    OutcomeUnknown,
     PartitionNotFound,
     PubsubError,
     RecordTooLarge,
     Refused,
     TopicNotFound,
-    Unavailable,
     ValidationFailed,
 )
-from .json_form import to_json
 from .records import Delivery, NewRecord, partition_of_key
 from .retry import Backoff
 from .sending import DELAY_MAX, Sending, lacks_deduplication
+from .sequence import RECORDS_MAX, Body, Position, Publish, Sequencer, too_late
 from .steps import Steps, Turn, run, run_async, runtime
 from .tracing import spans_of
 from .transport import Reply, Request, Transport, segment
@@ -36,20 +34,15 @@ from .transport import Reply, Request, Transport, segment
 _LOG = logging.getLogger("pubsub_client")
 #: How much longer than the broker's own limit an answer is waited for, in seconds.
 _ANSWER_SLACK = 2.0
-#: Most records, and about the most bytes, of one request of `publish_many`.
-_RECORDS_MAX = 1_000
+#: About the most bytes of one request of `publish_many`.
 _BYTES_MAX = 1 << 20
 #: A topic may grow: how many partitions it has is learned again after so many seconds, for the same key must go where
 #: everybody else's goes.
 _COUNT_AGE_MAX = 60.0
 #: Longest wait that brokers take, in seconds.
 _COMMIT_TIMEOUT_MAX = 60
-_SEQUENCE_MAX = 2**32 - 1
-_EPOCH_MAX = 2**16 - 1
 #: After a cluster has refused an idempotency key as unsupported, none is generated for this many seconds.
 _UPGRADE_CHECK_EVERY = 60.0
-#: The broker has seen the sequence. Reusing it could get other records acknowledged as duplicates, without being stored.
-_SEQUENCE_CONFLICTS = ("DUPLICATE_SEQUENCE", "PRODUCER_FENCED")
 
 
 class PartiallyPublished(PubsubError):
@@ -103,60 +96,6 @@ class ProducerSettings:
                 raise ValueError(f"acks is {self.acks!r}: a delay requires acks='all'")
 
 
-@dataclass
-class _Lane:
-    """One partition as an idempotent producer sees it. One request is under way there at a time."""
-
-    id: uuid.UUID = field(default_factory=uuid.uuid4)
-    epoch: int = 0
-    sequence: int = 0
-    #: A request was sent that nobody took, as far as known.
-    uncertain: bool = False
-    turn: Turn = field(default_factory=Turn)
-
-    def begin(self, count: int) -> Mapping[str, str]:
-        """Return the headers of the next `count` records, which are about to be sent."""
-        if self.uncertain or self.sequence + count > _SEQUENCE_MAX:
-            # A higher epoch also fences what may still be under way.
-            self.sequence, self.epoch = 0, self.epoch + 1
-            if self.epoch > _EPOCH_MAX:
-                self.id, self.epoch = uuid.uuid4(), 0
-        # Until the outcome is told: a caller that goes away in between never tells it.
-        self.uncertain = True
-        return {
-            "producer-id": str(self.id),
-            "producer-epoch": str(self.epoch),
-            "producer-seq": str(self.sequence),
-        }
-
-    def stored(self, count: int) -> None:
-        self.sequence += count
-        self.uncertain = False
-
-    def refused(self) -> None:
-        self.uncertain = False
-
-
-@dataclass(frozen=True)
-class _Body:
-    """The JSON of a record or a request, with and without the trace headers that the client added."""
-
-    traced: bytes
-    untraced: bytes
-
-    @staticmethod
-    def of(traced: NewRecord, given: NewRecord) -> _Body:
-        wire = to_json(traced.wire())
-        return _Body(wire, wire if traced is given else to_json(given.wire()))
-
-    @staticmethod
-    def joined(records: Sequence[_Body]) -> _Body:
-        traced = b'{"records":[' + b",".join(record.traced for record in records) + b"]}"
-        if all(record.traced is record.untraced for record in records):
-            return _Body(traced, traced)
-        return _Body(traced, b'{"records":[' + b",".join(record.untraced for record in records) + b"]}")
-
-
 class ProducerCore:
     """The steps of publishing to one topic, for threads and for asyncio."""
 
@@ -178,7 +117,7 @@ class ProducerCore:
     def _begin(self) -> None:
         """Begin with new ids and turns. A process that is forked must not go on with those of its parent: brokers would take its
         records for the parent's, and turns that were held stay so."""
-        self._lanes: dict[int, _Lane] = {}
+        self._lanes: dict[int, Sequencer] = {}
         self._counting = Turn()
         self._runtime = runtime()
 
@@ -192,16 +131,16 @@ class ProducerCore:
 
     def _publish_one(self, given: Sequence[NewRecord], records: Sequence[NewRecord]) -> Steps[list[Delivery]]:
         [record] = records
-        body, sending = _Body.of(record, given[0]), self._sending(record)
+        body, sending = Body.of(record, given[0]), self._sending(record)
         tries = self._tries()
         partitions = (yield from self._count(tries)) if _is_ordered(record, sending) else 0
         partition = self._place(record, sending, partitions, self._turn() if record.key is None else 0)
-        return (yield from self._deliver(partition, None, body, sending, tries))
+        return (yield from self._deliver(partition, Publish([body], False, sending, tries)))
 
     def _publish_many(self, given: Sequence[NewRecord], records: Sequence[NewRecord]) -> Steps[list[Delivery]]:
         """Publish records, in as few requests as fit; those of one key stay in order."""
         # All before the first is sent: an invalid record must not leave the others half published.
-        wires = [_Body.of(record, given[index]) for index, record in enumerate(records)]
+        wires = [Body.of(record, given[index]) for index, record in enumerate(records)]
         sendings = [self._sending(record) for record in records]
         shares: dict[Optional[int], list[int]] = {}
         partitions = (yield from self._count(self._tries())) if any(map(_is_ordered, records, sendings)) else 0
@@ -232,18 +171,22 @@ class ProducerCore:
             raise ValueError(f"acks is {self._settings.acks!r}: a delay requires acks='all'")
         return sending
 
-    def _send_piece(self, partition: Optional[int], wires: list[_Body], sending: Sending) -> Steps[list[Delivery]]:
-        if sending.is_alone:
-            # The same body as `publish` sends, so that either call can repeat the other.
-            return self._deliver(partition, None, wires[0], sending, self._tries())
-        return self._deliver(partition, len(wires), _Body.joined(wires), sending, self._tries())
+    def _send_piece(self, partition: Optional[int], wires: list[Body], sending: Sending) -> Steps[list[Delivery]]:
+        # A record that is alone has the same body as `publish` sends, so that either call can repeat the other.
+        return self._deliver(partition, Publish(wires, not sending.is_alone, sending, self._tries()))
 
-    def _deliver(
-        self, partition: Optional[int], count: Optional[int], body: _Body, sending: Sending, tries: Backoff
-    ) -> Steps[list[Delivery]]:
-        """Send a list of `count` records, or a single record if that is None, and return one delivery for each."""
-        reply = yield from self._send(partition, count or 1, body, sending, tries)
+    def _deliver(self, partition: Optional[int], publish: Publish) -> Steps[list[Delivery]]:
+        """Publish records, and return one delivery for each."""
+        if self._idempotent and partition is not None and not publish.sending.is_delayed:
+            lane = self._lanes.get(partition) or self._lanes.setdefault(partition, Sequencer(partition, self._send))
+            deliveries = yield from lane.publish(publish)
+        else:
+            deliveries = yield from self._send(publish, None)
         yield from self._transport.learn()
+        return deliveries
+
+    def _deliveries_of(self, reply: Reply, publish: Publish) -> list[Delivery]:
+        sending, count = publish.sending, len(publish.records)
         response = reply.json()
         # Only requests that are safe to repeat are repeated after an unknown outcome, so none is possibly duplicated.
         duplicate = sending.idempotency_key is not None and bool(response.get("duplicate"))
@@ -253,9 +196,9 @@ class ProducerCore:
             for warning in warnings:
                 if cooldown.is_due(self._topic, warning):
                     _LOG.warning("topic %s: %s", self._topic, warning)
-            return [Delivery(0, 0, reply.retries, False, int(response["due_ms"]), duplicate, response.get("id"), warnings)] * (count or 1)
-        results = [response] if count is None else response.get("results", [])
-        if len(results) != (count or 1):
+            return [Delivery(0, 0, reply.retries, False, int(response["due_ms"]), duplicate, response.get("id"), warnings)] * count
+        results = response.get("results", []) if publish.is_list else [response]
+        if len(results) != count:
             raise MalformedAnswer(reply.broker, f"{count} records were sent, but the response has {len(results)} results")
         due_ms = None if sending.delay is None else round(time.time() * 1000)
         return [Delivery(int(result["partition"]), int(result["offset"]), reply.retries, False, due_ms, duplicate) for result in results]
@@ -305,7 +248,9 @@ class ProducerCore:
         self._partitions, self._counted = known, time.monotonic()
         return known
 
-    def _send(self, partition: Optional[int], count: int, body: _Body, sending: Sending, tries: Backoff) -> Steps[Reply]:
+    def _send(self, publish: Publish, position: Optional[Position]) -> Steps[list[Delivery]]:
+        """Send one request."""
+        sending, tries = publish.sending, publish.tries
         request = Request(
             "POST",
             f"/topics/{segment(self._topic)}/publish",
@@ -320,24 +265,19 @@ class ProducerCore:
             patience=self._settings.commit_timeout + _ANSWER_SLACK,
             deadline=tries.left(),
         )
-        if sending.idempotency_key is not None:
-            request = _with_key(request, sending.idempotency_key)
-        elif sending.is_delayed and self._idempotent:
-            return (yield from self._send_with_generated_key(request, body, tries))
-        if not self._idempotent or partition is None or sending.is_delayed:
-            return (yield from self._post(request, body))
-        lane = self._lanes.setdefault(partition, _Lane())
-        yield from _take(lane.turn, tries)
-        try:
-            request = replace(request, deadline=tries.left())
-            if sending.idempotency_key is not None:
-                # It has no sequence number, but waits for its turn: records of one key stay in order.
-                return (yield from self._post(request, body))
-            return (yield from self._send_in_sequence(request, body, lane, partition, count))
-        finally:
-            lane.turn.give_back()
+        body = Body.joined(publish.records) if publish.is_list else publish.records[0]
 
-    def _post(self, request: Request, body: _Body) -> Steps[Reply]:
+        if position:
+            reply = yield from self._send_in_sequence(request, body, position)
+        elif sending.idempotency_key is not None:
+            reply = yield from self._post(_with_key(request, sending.idempotency_key), body)
+        elif sending.is_delayed and self._idempotent:
+            reply = yield from self._send_with_generated_key(request, body, tries)
+        else:
+            reply = yield from self._post(request, body)
+        return self._deliveries_of(reply, publish)
+
+    def _post(self, request: Request, body: Body) -> Steps[Reply]:
         """Send a body. Trace headers must not make a publish fail, and only brokers know the topic's current size limit."""
         try:
             return (yield from self._transport.send(replace(request, body=body.traced)))
@@ -346,7 +286,7 @@ class ProducerCore:
                 raise
         return (yield from self._transport.send(replace(request, body=body.untraced)))
 
-    def _send_with_generated_key(self, request: Request, body: _Body, tries: Backoff) -> Steps[Reply]:
+    def _send_with_generated_key(self, request: Request, body: Body, tries: Backoff) -> Steps[Reply]:
         """Make a delayed publish safe to retry, if the cluster supports idempotency keys."""
         if time.monotonic() >= self._generate_keys_from:
             try:
@@ -357,21 +297,14 @@ class ProducerCore:
             self._generate_keys_from = time.monotonic() + _UPGRADE_CHECK_EVERY
         return (yield from self._post(replace(request, deadline=tries.left()), body))
 
-    def _send_in_sequence(self, request: Request, body: _Body, lane: _Lane, partition: int, count: int) -> Steps[Reply]:
-        query = {**request.query, "partition": partition, "partitioner": self._partitioner}
+    def _send_in_sequence(self, request: Request, body: Body, position: Position) -> Steps[Reply]:
+        query = {**request.query, "partition": position.partition, "partitioner": self._partitioner}
+        request = replace(request, query=query, headers=position.headers, repeatable=True, is_repeat=position.is_repeat)
         try:
-            reply = yield from self._post(replace(request, query=query, headers=lane.begin(count), repeatable=True), body)
-            lane.stored(count)
-            return reply
-        except (OutcomeUnknown, MalformedAnswer, Unavailable):
-            # Also when nothing was done: a broker that lacks earlier records of this producer takes only a higher epoch.
-            raise
-        except PubsubError as error:
-            if not (isinstance(error, Refused) and error.code in _SEQUENCE_CONFLICTS):
-                lane.refused()
+            return (yield from self._post(request, body))
+        except (TopicNotFound, PartitionNotFound, ValidationFailed):
             # A topic whose partitioner was changed reports an invalid partition.
-            if isinstance(error, (TopicNotFound, PartitionNotFound, ValidationFailed)):
-                self._partitions = 0
+            self._partitions = 0
             raise
 
 
@@ -393,15 +326,15 @@ def _take(turn: Turn, tries: Backoff) -> Steps[None]:
     yield turn
     if in_time and tries.left() == 0:
         turn.give_back()
-        raise Unavailable(0, tries.elapsed(), "the deadline passed while waiting for earlier publishes")
+        raise too_late(tries)
 
 
-def _pieces(indices: Sequence[int], wires: Sequence[_Body], sendings: Sequence[Sending]) -> Iterable[list[int]]:
+def _pieces(indices: Sequence[int], wires: Sequence[Body], sendings: Sequence[Sending]) -> Iterable[list[int]]:
     piece: list[int] = []
     size = 0
     for index in indices:
         grown, sending = len(wires[index].traced), sendings[index]
-        is_full = len(piece) >= _RECORDS_MAX or size + grown > _BYTES_MAX
+        is_full = len(piece) >= RECORDS_MAX or size + grown > _BYTES_MAX
         if piece and (is_full or sending.is_alone or sending != sendings[piece[0]]):
             yield piece
             piece, size = [], 0
@@ -420,7 +353,7 @@ def as_records(records: Iterable[Any]) -> list[NewRecord]:
 
 
 class Producer:
-    """Publishes to one topic. Threads may share it; it has one request a partition under way."""
+    """Publishes to one topic. Threads may share it, and then share requests if it is idempotent."""
 
     def __init__(self, core: ProducerCore, http: httpx.Client) -> None:
         self._core = core
@@ -454,7 +387,7 @@ class Producer:
 
 
 class AsyncProducer:
-    """Publishes to one topic. Tasks may share it; it has one request a partition under way."""
+    """Publishes to one topic. Tasks may share it, and then share requests if it is idempotent."""
 
     def __init__(self, core: ProducerCore, http: httpx.AsyncClient) -> None:
         self._core = core

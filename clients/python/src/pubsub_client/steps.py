@@ -56,29 +56,31 @@ def runtime() -> object:
 
 
 class Turn:
-    """Held by one operation at a time. A client is used either by threads or by asyncio, so only one of the two kinds of waiting is."""
+    """Held by one operation at a time, in order of arrival."""
 
     def __init__(self) -> None:
-        # Looked up now, not at import: gevent may have replaced it since.
-        self._threads = threading.Lock()
-        #: Tasks in order of arrival; the first holds the turn. `asyncio.Lock` would work in only one event loop.
-        self._tasks: OrderedDict[Future[None], None] = OrderedDict()
-        #: Reentrant, because the garbage collector may close an abandoned operation at any point.
+        #: The first holds the turn. `threading.Lock` keeps no order, and `asyncio.Lock` would work in only one event loop.
+        self._tickets: OrderedDict[Future[None], None] = OrderedDict()
+        #: Reentrant, because the garbage collector may close an abandoned operation at any point. It is looked up now, not at import:
+        #: gevent may have replaced it since.
         self._guard = threading.RLock()
 
     def take(self) -> None:
         """Wait for the turn, as a thread."""
-        self._threads.acquire()
+        ticket: Future[None] = Future()
+        try:
+            if self._must_wait(ticket):
+                ticket.result()
+        except BaseException:
+            self._leave(ticket)
+            raise
 
     async def take_async(self) -> None:
         """Wait for the turn, as a task."""
         ticket: Future[None] = Future()
-        with self._guard:
-            self._tasks[ticket] = None
-            if len(self._tasks) == 1:
-                return
         try:
-            await asyncio.wrap_future(ticket)
+            if self._must_wait(ticket):
+                await asyncio.wrap_future(ticket)
         except BaseException:
             self._leave(ticket)
             raise
@@ -86,19 +88,22 @@ class Turn:
     def give_back(self) -> None:
         """End the turn."""
         with self._guard:
-            if self._tasks:
-                self._leave(next(iter(self._tasks)))
-            else:
-                self._threads.release()
+            self._leave(next(iter(self._tickets)))
+
+    def _must_wait(self, ticket: Future[None]) -> bool:
+        """Join the queue, and return whether others are ahead."""
+        with self._guard:
+            self._tickets[ticket] = None
+            return len(self._tickets) > 1
 
     def _leave(self, ticket: Future[None]) -> None:
         with self._guard:
-            held = next(iter(self._tasks)) is ticket
-            del self._tasks[ticket]
-            if held and self._tasks:
+            held = next(iter(self._tickets), None) is ticket
+            self._tickets.pop(ticket, None)
+            if held and self._tickets:
                 # A task that was cancelled meanwhile passes the turn on when it leaves.
                 with suppress(InvalidStateError):
-                    next(iter(self._tasks)).set_result(None)
+                    next(iter(self._tickets)).set_result(None)
 
 
 class Beside:

@@ -94,6 +94,8 @@ class Request:
     headers: Mapping[str, str] = field(default_factory=dict)
     #: Whether doing it twice is the same as doing it once.
     repeatable: bool = True
+    #: Whether it was sent before, with an unknown outcome.
+    is_repeat: bool = False
     patience: Optional[float] = None
     deadline: Optional[float] = None
     #: Whether the broker is told how long it may wait (`timeout_ms`): its answer must come before nobody waits for it.
@@ -295,7 +297,8 @@ class Transport:
         retry = self.settings.retry
         backoff = Backoff(retry, request.deadline)
         request_id = self.request_id()
-        tries = unknown_tries = asked = outdated = 0
+        tries = unknown_tries = int(request.is_repeat)
+        asked = outdated = 0
         told = False
         last: Optional[Failure] = None
         while True:
