@@ -210,6 +210,11 @@ export class Work {
     return new Work(this.transport.fork(), this.topic, this.group, this.#consumer);
   }
 
+  /** Returns the same with an `ackWaitMs` of its own. */
+  copy() {
+    return new Work(this.transport, this.topic, this.group, this.#consumer);
+  }
+
   /** Returns the queue that reports the results of the records that were just taken from this topic. @param {string} topic */
   queueOf(topic) {
     if (!this.hasSelector) return this;

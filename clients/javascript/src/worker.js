@@ -3,11 +3,12 @@
 // Each of its lanes has one record at a time. What became of it travels with the request for the next one.
 
 import { ABANDONED, HandlerCall } from './call.js';
-import { OutcomeUnknown, Unavailable, refusedWith } from './errors.js';
+import { OutcomeUnknown, Unavailable } from './errors.js';
 import { FLAG, MILLISECONDS, WHOLE, checked, shown } from './options.js';
 import { joined, left, madeUpName, unlessEnding } from './process.js';
 import { Renewals } from './renewals.js';
 import { pause } from './retry.js';
+import { SharedRequests } from './shared.js';
 import { spansOf } from './tracing.js';
 import { Release, WAIT, Work, failed, isRelease } from './work.js';
 
@@ -62,8 +63,8 @@ const RELEASE_TIMEOUT_MS = 4_000;
 const RETRY_WINDOW_MS = 2_000;
 /** The pause between those requests. */
 const OUTAGE_PAUSE_MS = 500;
-/** How a snooze is rejected below feature level 9, and by a broker of 0.3.0. */
-const SNOOZE_REJECTIONS = ['UNSUPPORTED', 'VALIDATION_FAILED'];
+/** No broker confirmed a request, so its result must be sent again. */
+const OUTAGE = Symbol('outage');
 
 /** See the head of the file. */
 export class Worker {
@@ -71,6 +72,7 @@ export class Worker {
   #handler;
   #options;
   #renewals;
+  #requests;
   #isStopping = false;
   /** The handlers that run. @type {Set<HandlerCall>} */
   #running = new Set();
@@ -98,6 +100,7 @@ export class Worker {
     this.#work = new Work(transport, topic, group, madeUpName());
     this.#handler = handler;
     this.#renewals = new Renewals(this.#work);
+    this.#requests = new SharedRequests(this.#work, this.#options);
     /** How long it may delay the end of the process. */
     this.leaveMs = Number(this.#options.gracePeriodMs ?? GRACE_PERIOD_MS) + RELEASE_TIMEOUT_MS;
   }
@@ -156,62 +159,45 @@ export class Worker {
 
   /** Takes records and has them handled, one at a time. */
   async #runLane() {
-    const work = this.#work.fork();
     /** @type {Verdict | undefined} */
     let said;
     // The queue that `said` is about.
-    let queue = work;
+    let queue = this.#work;
     while (!this.#isStopping && !this.#options.signal?.aborted) {
-      const records = await this.#take(work, queue, said);
-      if (!records) continue;
+      const taken = await this.#take(queue, said);
+      if (taken === OUTAGE) continue;
 
       said = undefined;
-      for (const record of records) {
-        queue = work.queueOf(record.topic);
-        said = await this.#handle(record, queue);
+      if (taken) {
+        queue = taken.queue;
+        said = await this.#handle(taken.record, queue);
       }
     }
-    if (said) await this.#settle(queue, said);
-  }
-
-  /** Reports a result in a request of its own. @param {Work} queue @param {Verdict} said @param {number} [deadlineMs] */
-  async #settle(queue, said, deadlineMs) {
-    try {
-      await report(queue, said, (result) => queue.ack(result, { deadlineMs }));
-    } catch (error) {
-      if (refusedWith(error, ['RECEIPT_EXPIRED'])) return queue.sayExpired(/** @type {string[]} */ (error.problem.refused ?? []));
-
-      // Losing one of several topics does not stop the worker.
-      if (!this.#work.hasSelector || !refusedWith(error, ['TOPIC_NOT_FOUND', 'FORBIDDEN'])) throw error;
-      queue.say(`could not report the result of a record: ${error.message}`);
-    }
+    if (said) await this.#requests.settle(queue, said);
   }
 
   /**
-   * Reports a result and takes the next record; with a selector, does only one of the two. Returns undefined during an outage: the
-   * result must be sent again.
-   * @param {Work} work
+   * Reports a result and takes the next record; with a selector, does only one of the two.
    * @param {Work} queue
    * @param {Verdict | undefined} said
    */
-  async #take(work, queue, said) {
+  async #take(queue, said) {
     const deadlineMs = this.#hasConnected ? RETRY_WINDOW_MS : undefined;
-    const { waitMs, priority } = this.#options;
     try {
-      if (said && work.hasSelector) {
-        await this.#settle(queue, said, deadlineMs);
-        return [];
+      if (said && this.#work.hasSelector) {
+        await this.#requests.settle(queue, said, deadlineMs);
+        return undefined;
       }
 
-      const records = await report(work, said ?? {}, (result) => work.take({ waitMs, priority }, result, deadlineMs));
+      const taken = await this.#requests.take(said ?? {}, deadlineMs);
       [this.#hasConnected, this.#isDisconnected] = [true, false];
-      return records;
+      return taken;
     } catch (error) {
       if (!this.#hasConnected || !(error instanceof Unavailable || error instanceof OutcomeUnknown)) throw error;
-      if (!this.#isDisconnected) work.say(`cannot take records; retrying until a broker is available: ${error.message}`);
+      if (!this.#isDisconnected) this.#work.say(`cannot take records; retrying until a broker is available: ${error.message}`);
       this.#isDisconnected = true;
       await pause(OUTAGE_PAUSE_MS);
-      return undefined;
+      return OUTAGE;
     }
   }
 
@@ -281,25 +267,6 @@ export class Worker {
       this.#running.delete(call);
     }
   }
-}
-
-/**
- * Sends a request with a lane's result. If the cluster rejects a snooze, sends it again with a retry.
- * @template T
- * @param {Work} work
- * @param {Verdict} result
- * @param {(result: Verdict) => Promise<T>} send
- * @returns {Promise<T>}
- */
-async function report(work, result, send) {
-  try {
-    return await send(result);
-  } catch (error) {
-    if (!result.snooze || !refusedWith(error, SNOOZE_REJECTIONS)) throw error;
-    const line = `could not snooze a record, so it is retried after the same delay, which counts as an attempt: ${error.message}`;
-    work.logRepeated('snooze', line);
-  }
-  return send({ retry: result.snooze, delayMs: result.snoozeMs, reason: 'the handler snoozed the record' });
 }
 
 /** Whether a value is a generator, or a function that returns one. @param {unknown} value */

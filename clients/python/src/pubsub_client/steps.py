@@ -106,6 +106,27 @@ class Turn:
                     next(iter(self._tickets)).set_result(None)
 
 
+class Gate:
+    """Holds back any number of operations until it is opened."""
+
+    def __init__(self) -> None:
+        self._opened: Future[None] = Future()
+        # A running future cannot be cancelled, so a cancelled task does not affect the others.
+        self._opened.set_running_or_notify_cancel()
+
+    def wait(self) -> None:
+        """Wait as a thread."""
+        self._opened.result()
+
+    async def wait_async(self) -> None:
+        """Wait as a task."""
+        await asyncio.wrap_future(self._opened)
+
+    def open(self) -> None:
+        """Let all continue."""
+        self._opened.set_result(None)
+
+
 class Beside:
     """An operation that goes on beside the one that yields it, and keeps no process alive. Nobody is told how it ends."""
 
@@ -163,7 +184,7 @@ class Lost:
     what: str
 
 
-Step = Union[Try, Pause, Turn, Beside, Call]
+Step = Union[Try, Pause, Turn, Gate, Beside, Call]
 Outcome = Union[Answer, Lost, Raised, None]
 Steps = Generator[Step, Outcome, T]
 
@@ -206,6 +227,8 @@ def run(steps: Steps[T], http: httpx.Client, perform: Optional[Callable[[Try], O
                 step.start(http)
             elif isinstance(step, Call):
                 outcome = step.perform()
+            elif isinstance(step, Gate):
+                step.wait()
             else:
                 step.take()
     except StopIteration as done:
@@ -247,6 +270,8 @@ async def run_async(
                 step.start_async(http)
             elif isinstance(step, Call):
                 outcome = await step.perform_async()
+            elif isinstance(step, Gate):
+                await step.wait_async()
             else:
                 await step.take_async()
     except StopIteration as done:

@@ -11,13 +11,13 @@ import threading
 import time
 from dataclasses import dataclass
 from functools import partial
-from typing import Callable, Optional, TypeVar
+from typing import Callable, Optional
 from weakref import WeakSet
 
 import httpx
 
 from . import handlers
-from .errors import OutcomeUnknown, PubsubError, Refused, Unavailable
+from .errors import OutcomeUnknown, PubsubError, Unavailable
 from .handlers import Call, Raised
 from .lanes import Lane, TaskLane, ThreadLane
 from .member import own_name
@@ -25,13 +25,13 @@ from .options import WorkSettings
 from .records import Stopping, TakenRecord, with_stopping
 from .renewals import Renewals
 from .selection import Texts
+from .shared import SharedRequests
 from .steps import Outcome, Pause, Steps, run, run_async
 from .stopping import GRACE_PERIOD, Block
 from .tracing import spans_of
 from .transport import Transport
 from .work import Dead, Release, Retry, Snooze, Verdict, Work, reason_of
 
-T = TypeVar("T")
 _LOG = logging.getLogger("pubsub_client")
 #: The `stop` event, the lanes and the grace period are checked this often, in seconds.
 _CHECK_EVERY = 0.05
@@ -43,8 +43,6 @@ _OUTAGE_PAUSE = 0.5
 _RELEASE_TIMEOUT = 4.0
 #: A thread cannot be killed. The worker ends once its hung threads outnumber its lanes by more than this.
 _HUNG_THREADS_MAX = 100
-#: How a snooze is rejected below feature level 9, and by a broker of 0.3.0.
-_SNOOZE_REJECTIONS = ("UNSUPPORTED", "VALIDATION_FAILED")
 
 
 @dataclass
@@ -83,6 +81,7 @@ class WorkerCore:
         self._handler = handler
         self._timeout_reason = f"the handler exceeded the work timeout of {settings.work_max:g} s"
         self.renewals = Renewals(self._work)
+        self._requests = SharedRequests(self._work.fork(), settings)
         self._ending = False
         #: The job of each lane whose handler runs. Whoever removes a job reports its result.
         self._running: dict[Lane, _Job] = {}
@@ -203,41 +202,40 @@ class WorkerCore:
 
         `inherited` is the record whose handler hangs in the lane that this one replaces.
         """
-        work = self._work.fork()
         result: Optional[Verdict] = None
         if inherited and (yield from self.renewals.end(inherited, failed=True)):
             result = Verdict({"retry": [inherited]}, self._timeout_reason)
         while not self.is_stopping:
-            records = yield from self._take(work, result)
-            if records is None:
+            taken = yield from self._take(result)
+            if taken is None:
                 continue
+            records, ack_wait = taken
             result = None
             for record in records:
                 try:
-                    result = yield from self._handle(lane, record, work.ack_wait)
+                    result = yield from self._handle(lane, record, ack_wait)
                 except _Abandoned:
                     return
         if result:
-            yield from _report(work, result, work.report)
+            yield from self._requests.settle(result)
 
-    def _take(self, work: Work, result: Optional[Verdict]) -> Steps[Optional[list[TakenRecord]]]:
+    def _take(self, result: Optional[Verdict]) -> Steps[Optional[tuple[list[TakenRecord], float]]]:
         """Report a result and take the next record. Return None during an outage: the result must be sent again."""
         deadline = _RETRY_WINDOW if self._has_connected else None
-        take = partial(work.take, 1, self.settings.wait, deadline=deadline)
         try:
-            records = yield from (_report(work, result, take) if result else take())
+            taken = yield from self._requests.take(result or Verdict({}), deadline)
         except (Unavailable, OutcomeUnknown) as error:
             if not self._has_connected:
                 raise
             if not self._is_disconnected:
                 self._is_disconnected = True
-                _LOG.warning("cannot take records of %s; retrying until a broker is available: %s", work.topic, error)
+                _LOG.warning("cannot take records of %s; retrying until a broker is available: %s", self._work.topic, error)
             yield Pause(_OUTAGE_PAUSE)
             return None
         if self._is_disconnected:
-            _LOG.info("a broker is available; taking records of %s again", work.topic)
+            _LOG.info("a broker is available; taking records of %s again", self._work.topic)
         self._has_connected, self._is_disconnected = True, False
-        return records
+        return taken
 
     def _handle(self, lane: Lane, record: TakenRecord, ack_wait: float) -> Steps[Optional[Verdict]]:
         """Process a record, and return the result to report."""
@@ -270,18 +268,6 @@ class WorkerCore:
         if job.has_timed_out and isinstance(outcome, Raised) and isinstance(outcome.error, Release):
             return Raised(Retry(self._timeout_reason))
         return outcome
-
-
-def _report(work: Work, result: Verdict, send: Callable[[Verdict], Steps[T]]) -> Steps[T]:
-    """Send a request with a lane's result. If the cluster rejects a snooze, send it again with a retry."""
-    try:
-        return (yield from send(result))
-    except Refused as error:
-        if result.snooze_delay is None or error.code not in _SNOOZE_REJECTIONS:
-            raise
-        message = f"could not snooze a record, so it is retried after the same delay, which counts as an attempt: {error}"
-        work.log_repeated("snooze", message)
-    return (yield from send(result.as_retry()))
 
 
 def _name_of(record: TakenRecord) -> str:
