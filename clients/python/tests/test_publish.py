@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from concurrent.futures import Future
 from multiprocessing import get_context
 
 import httpx
@@ -17,8 +18,8 @@ def test_a_forked_process_publishes_as_another_producer_over_its_own_connection(
         producer = client.producer("t")
         producer.publish("parent")
         # As if another thread published at that moment.
-        producer._core._lanes[0].turn.take()
-        producer._core._counting.take()
+        producer._core._lanes[0].turn.take(Future())
+        producer._core._counting.take(Future())
         child = get_context("fork").Process(target=producer.publish, args=("child",))
         child.start()
         child.join(10)

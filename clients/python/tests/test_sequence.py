@@ -1,7 +1,9 @@
 """Concurrent publishes share requests. Against real brokers."""
 
 import asyncio
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
+from threading import Thread
+from unittest.mock import Mock
 
 import httpx
 import pytest
@@ -61,7 +63,7 @@ def test_threads_share_requests(client, topic):
 
     lane = producer._core._lanes[0]
     with ThreadPoolExecutor(16) as threads:
-        lane.turn.take()
+        lane.turn.take(Future())
         try:
             results = threads.map(producer.publish_many, [[number, -number] for number in range(16)])
             eventually("all wait", lambda: len(lane._calls) == 16 or None)
@@ -139,3 +141,15 @@ def test_a_new_call_does_not_inherit_the_deadline_of_one_that_has_waited_long(se
 
     assert together(seen, [producer.publish("first"), producer.publish("old"), publish_later()]) == [0, 1, 2]
     assert seen.sizes() == [1, 1, 1]
+
+
+def test_ctrl_c_at_the_end_of_a_turn_does_not_block_other_threads(client, topic, monkeypatch):
+    producer = client.producer(topic)
+    with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
+        patch.setattr("pubsub_client.steps.Turn.give_back", Mock(side_effect=KeyboardInterrupt))
+        producer.publish("interrupted")
+
+    other = Thread(target=producer.publish, args=["other"], daemon=True)
+    other.start()
+    other.join(30)
+    assert stored(client, topic) == ["other"]

@@ -65,45 +65,35 @@ class Turn:
         #: gevent may have replaced it since.
         self._guard = threading.RLock()
 
-    def take(self) -> None:
+    def take(self, ticket: Future[None]) -> None:
         """Wait for the turn, as a thread."""
-        ticket: Future[None] = Future()
-        try:
-            if self._must_wait(ticket):
-                ticket.result()
-        except BaseException:
-            self._leave(ticket)
-            raise
+        if self._must_wait(ticket):
+            ticket.result()
 
-    async def take_async(self) -> None:
+    async def take_async(self, ticket: Future[None]) -> None:
         """Wait for the turn, as a task."""
-        ticket: Future[None] = Future()
-        try:
-            if self._must_wait(ticket):
-                await asyncio.wrap_future(ticket)
-        except BaseException:
-            self._leave(ticket)
-            raise
+        if self._must_wait(ticket):
+            await asyncio.wrap_future(ticket)
 
     def give_back(self) -> None:
         """End the turn."""
         with self._guard:
-            self._leave(next(iter(self._tickets)))
+            self.leave(next(iter(self._tickets)))
+
+    def leave(self, ticket: Future[None]) -> None:
+        """Stop holding the turn or waiting for it. This is safe to repeat."""
+        with self._guard:
+            self._tickets.pop(ticket, None)
+            # The first may have the turn already. If it was cancelled, it passes the turn on when it leaves.
+            if self._tickets:
+                with suppress(InvalidStateError):
+                    next(iter(self._tickets)).set_result(None)
 
     def _must_wait(self, ticket: Future[None]) -> bool:
         """Join the queue, and return whether others are ahead."""
         with self._guard:
             self._tickets[ticket] = None
             return len(self._tickets) > 1
-
-    def _leave(self, ticket: Future[None]) -> None:
-        with self._guard:
-            held = next(iter(self._tickets), None) is ticket
-            self._tickets.pop(ticket, None)
-            if held and self._tickets:
-                # A task that was cancelled meanwhile passes the turn on when it leaves.
-                with suppress(InvalidStateError):
-                    next(iter(self._tickets)).set_result(None)
 
 
 class Gate:
@@ -215,6 +205,7 @@ def timeouts(one: Try) -> httpx.Timeout:
 def run(steps: Steps[T], http: httpx.Client, perform: Optional[Callable[[Try], Outcome]] = None) -> T:
     """Run an operation in this thread; `perform` makes a try in another way."""
     outcome: Outcome = None
+    tickets: dict[Turn, Future[None]] = {}
     try:
         while True:
             step = steps.send(outcome)
@@ -230,12 +221,22 @@ def run(steps: Steps[T], http: httpx.Client, perform: Optional[Callable[[Try], O
             elif isinstance(step, Gate):
                 step.wait()
             else:
-                step.take()
+                tickets[step] = Future()
+                step.take(tickets[step])
     except StopIteration as done:
         result: T = done.value
         return result
     finally:
+        _close(steps, tickets)
+
+
+def _close(steps: Steps[T], tickets: Mapping[Turn, Future[None]]) -> None:
+    """End an operation, and leave its turns. It may still wait for one, and Ctrl-C may have kept it from giving one back."""
+    try:
         steps.close()
+    finally:
+        for turn, ticket in tickets.items():
+            turn.leave(ticket)
 
 
 def _perform(one: Try, http: httpx.Client) -> Outcome:
@@ -258,6 +259,7 @@ async def run_async(
 ) -> T:
     """Run an operation in this task; `perform` makes a try in another way."""
     outcome: Outcome = None
+    tickets: dict[Turn, Future[None]] = {}
     try:
         while True:
             step = steps.send(outcome)
@@ -273,12 +275,13 @@ async def run_async(
             elif isinstance(step, Gate):
                 await step.wait_async()
             else:
-                await step.take_async()
+                tickets[step] = Future()
+                await step.take_async(tickets[step])
     except StopIteration as done:
         result: T = done.value
         return result
     finally:
-        steps.close()
+        _close(steps, tickets)
 
 
 async def _perform_async(one: Try, http: httpx.AsyncClient) -> Outcome:
