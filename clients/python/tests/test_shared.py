@@ -1,10 +1,12 @@
 """The lanes of a worker share requests. Against real brokers."""
 
+import asyncio
 import threading
 import time
 
 import pytest
 from cluster import eventually
+from conftest import new_topic
 from observed import Observed
 from pubsub_client import Retry, Snooze, TopicNotFound
 from test_handlers import work_async
@@ -72,3 +74,30 @@ def test_each_job_keeps_its_own_outcome_reason_and_delay(cluster, client, topic)
 def test_a_rejection_ends_all_lanes_of_a_request(cluster):
     with pytest.raises(TopicNotFound):
         work_async(cluster, "missing", print, workers=8)
+
+
+def test_a_deleted_topic_does_not_cost_another_topic_its_results(cluster, client, topic):
+    deleted = new_topic(client)
+    for name in (deleted, topic):
+        client.producer(name).publish(name)
+    seen = Observed(cluster)
+
+    async def main():
+        started = asyncio.Queue()
+        may_end = {deleted: asyncio.Event(), topic: asyncio.Event()}
+
+        async def handle(record):
+            started.put_nowait(record)
+            await may_end[record.topic].wait()
+
+        worker = asyncio.ensure_future(seen.client.work([deleted, topic], group_of(topic), handle, workers=2, wait=0.2))
+        for _ in may_end:
+            await started.get()
+        client.admin.delete_topic(deleted)
+        for event in may_end.values():
+            event.set()
+        await worker
+
+    with pytest.raises(TopicNotFound):
+        seen.run(main)
+    assert list(client.admin.jobs(group_of(topic), topic)) == []

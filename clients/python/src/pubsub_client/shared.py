@@ -13,6 +13,7 @@ from typing import TypeVar
 from .errors import PubsubError, Refused, copy_of
 from .options import WorkSettings
 from .records import TakenRecord
+from .selection import is_selector
 from .steps import Gate, Pause, Steps
 from .work import Verdict, Work
 
@@ -50,8 +51,9 @@ class SharedRequests:
 
     def take(self, result: Verdict, deadline: float | None) -> Steps[tuple[list[TakenRecord], float]]:
         """Report a lane's result. Return at most one record, and its visibility timeout."""
-        # A request has only one reason and one delay.
-        key = (deadline, result.reason, result.delay, result.snooze_delay)
+        # A request has only one reason and one delay. With a selector, one topic's failure must not hold back the results of another.
+        topics = tuple(result.by_topic()) if is_selector(self._work.topic) else ()
+        key = (deadline, result.reason, result.delay, result.snooze_delay, topics)
         with self._lock:
             take = self._open.get(key)
             if take is None or len(take.results) >= self._take_max:
