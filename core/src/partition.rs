@@ -267,6 +267,10 @@ pub struct ReplicaView {
     /// read.
     #[serde(skip)]
     pub transactions: TransactionsView,
+    /// Whether this log may have records whose tombstones or markers the others have removed. A
+    /// reader must not get those records, because it would never learn of their deletion (C1).
+    #[serde(skip)]
+    pub may_start_over: bool,
 }
 
 /// All replicas of one broker.
@@ -479,7 +483,7 @@ impl Replicas {
     pub fn view(&self, partition: TopicPartition) -> Option<ReplicaView> {
         self.replicas
             .get(&partition)
-            .map(|replica| replica.view(self.rules))
+            .map(|replica| replica.view(self.rules, self.may_start_over(partition, replica)))
     }
 
     /// Returns the version of the applied image. Returns `None` until an applied image lists this

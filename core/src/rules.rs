@@ -212,6 +212,8 @@ pub enum Weakening {
     /// A follower continues any log with its leader's compacted batches, although they may lack the
     /// tombstones and markers for that log's records.
     AnyLogContinued,
+    /// A follower serves readers from a log that may still have to start over.
+    OldLogRead,
     /// A replica removes tombstones and markers before the others have compacted past them.
     TombstonesRemovedAlone,
     /// A repair replaces only the corrupt part of a compacted log, however far its source has

@@ -75,6 +75,7 @@ const SUPPORTED: &[Weakening] = &[
     Weakening::ReplaceOnlyReplica,
     Weakening::ReplaceNeededVoter,
     Weakening::AnyLogContinued,
+    Weakening::OldLogRead,
     Weakening::TombstonesRemovedAlone,
     Weakening::RepairMixesLogs,
     Weakening::OldCopiesElect,

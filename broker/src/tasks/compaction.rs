@@ -547,6 +547,7 @@ mod tests {
             log_end: high_watermark,
             followers: BTreeMap::new(),
             transactions: TransactionsView::default(),
+            may_start_over: false,
         }
     }
 

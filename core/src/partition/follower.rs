@@ -2,7 +2,7 @@
 //! acknowledge.
 
 use super::log::Log;
-use super::replica::{Completeness, Duty};
+use super::replica::{Completeness, Duty, Replica};
 use super::{Action, Replicas, RequestId};
 use crate::control::kafka_settings::compaction_timing;
 use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicPartition};
@@ -218,9 +218,31 @@ impl Replicas {
     }
 
     fn set_tracked(&mut self, partition: TopicPartition, is_tracked: bool) {
-        if let Some(replica) = self.replicas.get_mut(&partition) {
+        if let Some(replica) = self.replicas.get_mut(&partition)
+            && replica.is_tracked != is_tracked
+        {
             replica.is_tracked = is_tracked;
+            self.changed_views.insert(partition);
         }
+    }
+
+    /// Returns whether [`Self::may_lack_deletions`] could still make a log start over.
+    pub(super) fn may_start_over(&self, partition: TopicPartition, replica: &Replica) -> bool {
+        let is_untracked = matches!(replica.duty, Duty::Follower) && !replica.is_tracked;
+        if !is_untracked || replica.log.is_empty() || self.rules.without(Weakening::OldLogRead) {
+            return false;
+        }
+        let image = self.image.as_ref();
+        let topic = image.and_then(|image| image.topics.get(&partition.topic));
+        let Some((topic, entry)) = topic.zip(self.entry(partition)) else {
+            return false;
+        };
+
+        // Without a leader, this log may be the only one that anybody can still read.
+        let me = self.config.me;
+        let is_in_sync = entry.isr.contains(&me) && replica.is_complete();
+        let may_be_old = topic.config.compact || entry.adding.contains(&me);
+        may_be_old && !is_in_sync && entry.leader.is_some()
     }
 
     /// Returns whether compaction may have removed tombstones or markers from the `new` batches,
@@ -391,7 +413,10 @@ impl Replicas {
             self.changed_views.insert(item.partition);
         }
 
-        replica.is_tracked |= verified_end >= item.high_watermark;
+        if !replica.is_tracked {
+            replica.is_tracked = verified_end >= item.high_watermark;
+            self.changed_views.insert(item.partition);
+        }
         self.note_verified(item.partition, verified_end);
         ReplicateOutcome::Matched { match_end }
     }

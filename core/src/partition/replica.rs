@@ -86,7 +86,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn view(&self, rules: Rules) -> ReplicaView {
+    pub(super) fn view(&self, rules: Rules, may_start_over: bool) -> ReplicaView {
         let log = &self.log;
         let role = match &self.duty {
             Duty::Offline => Role::Offline,
@@ -115,6 +115,7 @@ impl Replica {
             log_end: log.end,
             followers,
             transactions: log.producers.transactions.view(ignores_open),
+            may_start_over,
         }
     }
 }

@@ -129,6 +129,10 @@ impl Replicas {
         } else if is_elected && leads && is_same_epoch {
             self.learn(partition, entry, min_isr, image);
         } else {
+            // The view of such a log depends on the image.
+            if !replica.is_tracked {
+                self.changed_views.insert(partition);
+            }
             if leads || matches!(replica.duty, Duty::Offline) {
                 self.set_duty(partition, Duty::Follower, entry.leader);
             }

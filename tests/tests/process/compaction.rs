@@ -1,6 +1,6 @@
 //! Compacted topics on real brokers: readers, groups, and a replica that is recreated.
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::process::binary;
 use pubsub_tests::cluster::topic::Topic;
@@ -178,14 +178,22 @@ async fn start(weakened: &str) -> Arc<Cluster> {
     Arc::new(Cluster::ready(settings).await)
 }
 
-/// Removes a replica while it has a key and an open transaction, and adds it again once the
-/// tombstone and the marker are gone. Returns the topic and that replica's broker.
-async fn with_returned_replica(cluster: &Arc<Cluster>, commits_first: bool) -> (Topic, u32) {
+fn replica_url(cluster: &Cluster, topic: &Topic, id: u32) -> String {
+    format!(
+        "{}/admin/topics/{}/replicas/{id}",
+        cluster.url(id),
+        topic.name
+    )
+}
+
+/// Removes a replica while it has a key and an open transaction, and waits until the tombstone and
+/// the marker are gone. Returns the topic, which broker 1 leads, and that replica's broker.
+async fn with_removed_replica(cluster: &Arc<Cluster>, commits_first: bool) -> (Topic, u32) {
     let record = |key: &str| Record {
         key: Some(key.into()),
         ..Record::of("1")
     };
-    let topic = Topic::create(cluster, 1, "returning", "rf=3&compact=true").await;
+    let topic = Topic::create(cluster, 1, "returning", "rf=3&compact=true&owner_id=1").await;
     let timing = json!({"delete.retention.ms": "1", "max.compaction.lag.ms": "1"});
     alter(cluster, &topic, json!({"kafka_settings": timing})).await;
     let leader = topic.leader().await;
@@ -198,11 +206,7 @@ async fn with_returned_replica(cluster: &Arc<Cluster>, commits_first: bool) -> (
     put(&topic, "deleted", json!(0)).await;
     let first = producer.produce(&topic.name, 0, &[record("first")]).await;
     assert_eq!(first.unwrap(), (0, 1));
-    let replica = format!(
-        "{}/admin/topics/{}/replicas/{away}",
-        cluster.url(1),
-        topic.name
-    );
+    let replica = replica_url(cluster, &topic, away);
     Http::default().delete(&replica).await.unwrap().expect(200);
     topic.wait_isr(leader, &cluster.others(away)).await;
 
@@ -222,10 +226,44 @@ async fn with_returned_replica(cluster: &Arc<Cluster>, commits_first: bool) -> (
     put(&topic, "last", json!(7)).await;
     let expected = [if commits_first { 1 } else { 4 }, 7];
     await_offsets(&topic, leader, &expected).await;
-
-    Http::default().post(&replica).await.unwrap().expect(200);
-    topic.wait_isr(leader, &[1, 2, 3]).await;
     (topic, away)
+}
+
+async fn with_returned_replica(cluster: &Arc<Cluster>, commits_first: bool) -> (Topic, u32) {
+    let (topic, away) = with_removed_replica(cluster, commits_first).await;
+    let replica = replica_url(cluster, &topic, away);
+    Http::default().post(&replica).await.unwrap().expect(200);
+    topic.wait_isr(1, &[1, 2, 3]).await;
+    (topic, away)
+}
+
+/// Returns the first offset that a returned replica serves, although its leader is slow to reach it.
+async fn first_offset_after_return(cluster: &Arc<Cluster>) -> u64 {
+    let (topic, away) = with_removed_replica(cluster, false).await;
+    cluster.sigstop(1);
+    let replica = replica_url(cluster, &topic, away);
+    Http::default().post(&replica).await.unwrap().expect(200);
+
+    let url = topic.url(away, "records?from=0&local=true");
+    eventually("the replica serves a record", WAIT_MAX, async || {
+        let response = Http::default().get(&url).await?;
+        let first = response.json()["records"][0]["offset"].as_u64();
+        first.with_context(|| response.to_string())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_returning_replica_serves_no_key_whose_tombstone_is_gone() {
+    assert_eq!(first_offset_after_return(&start("").await).await, 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_that_is_read_before_it_starts_over_revives_a_key() {
+    assert_eq!(
+        first_offset_after_return(&start("OldLogRead").await).await,
+        0
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

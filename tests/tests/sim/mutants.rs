@@ -42,7 +42,7 @@ macro_rules! mutants {
             $(Weakening::$rule)|* => (),
             // This simulator has no compaction. `process/compaction.rs` weakens whole brokers.
             Weakening::AnyLogContinued | Weakening::TombstonesRemovedAlone => (),
-            Weakening::RepairMixesLogs => (),
+            Weakening::RepairMixesLogs | Weakening::OldLogRead => (),
         };
     };
 }

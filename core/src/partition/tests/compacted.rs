@@ -17,6 +17,18 @@ fn with_one_record(rules: Rules) -> World {
     world
 }
 
+/// Like [`with_one_record`], but broker 3 has always been assigned.
+fn assigned(compact: bool) -> World {
+    let mut world = with_one_record(Rules::default());
+    world.edit_part(0, |entry| entry.adding.clear());
+    world.edit(|image| {
+        let mut topic = (*image.topics[&part(0).topic]).clone();
+        topic.config.compact = compact;
+        image.topics.insert(part(0).topic, Arc::new(topic));
+    });
+    world
+}
+
 fn restart(world: &mut World) {
     world.crash(3);
     world.start(3);
@@ -89,13 +101,7 @@ fn a_log_with_all_committed_records_is_never_emptied() {
 #[test]
 fn a_replica_that_stayed_assigned_starts_over_only_if_tombstones_may_have_expired() {
     for (compact, age_ms, end) in [(true, 60_000, 2), (true, DAY_MS, 0), (false, DAY_MS, 2)] {
-        let mut world = with_one_record(Rules::default());
-        world.edit_part(0, |entry| entry.adding.clear());
-        world.edit(|image| {
-            let mut topic = (*image.topics[&part(0).topic]).clone();
-            topic.config.compact = compact;
-            image.topics.insert(part(0).topic, Arc::new(topic));
-        });
+        let mut world = assigned(compact);
         restart(&mut world);
 
         world
@@ -106,4 +112,41 @@ fn a_replica_that_stayed_assigned_starts_over_only_if_tombstones_may_have_expire
             .set_received_ms(age_ms);
         assert_eq!(push_gap(&mut world, 1, 9), end);
     }
+}
+
+#[test]
+fn a_returning_log_is_not_read_until_it_has_started_over() {
+    let mut world = with_one_record(Rules::default());
+    restart(&mut world);
+    assert!(world.view(3).may_start_over);
+
+    for from in [1, 0] {
+        push_gap(&mut world, from, 9);
+        assert!(!world.view(3).may_start_over);
+    }
+}
+
+#[test]
+fn a_restarted_compacted_log_is_not_read_until_it_has_caught_up() {
+    for compact in [true, false] {
+        let mut world = assigned(compact);
+        restart(&mut world);
+        assert_eq!(world.view(3).may_start_over, compact);
+
+        push_gap(&mut world, 1, 2);
+        assert!(!world.view(3).may_start_over);
+    }
+}
+
+#[test]
+fn a_compacted_log_is_read_after_an_election_and_while_nobody_leads() {
+    let mut world = assigned(true);
+    world.elect(1);
+    world.learn(3);
+    assert!(!world.view(3).may_start_over);
+
+    restart(&mut world);
+    world.edit_part(0, |entry| entry.leader = None);
+    world.learn(3);
+    assert!(!world.view(3).may_start_over);
 }

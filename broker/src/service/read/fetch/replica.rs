@@ -155,6 +155,7 @@ async fn watermarks(
         let seen = view.borrow();
         let may_serve = match seen.role {
             Role::Leader => true,
+            Role::Follower if seen.may_start_over => false,
             Role::Follower => {
                 !fetch.exact || is_readable(&seen, from, fetch.isolation) || may_wait(&seen)
             }
@@ -279,5 +280,5 @@ async fn read_stored(
 
 fn is_readable(view: &ReplicaView, offset: Offset, isolation: Isolation) -> bool {
     let end = isolation.end(view.high_watermark, view.last_stable());
-    view.role != Role::Offline && (view.log_start..end).contains(&offset)
+    view.role != Role::Offline && !view.may_start_over && (view.log_start..end).contains(&offset)
 }
