@@ -80,6 +80,9 @@ pub enum Weakening {
     NoBrokerEpoch,
     /// The ISR may shrink below `min_isr` (`last_replica_standing`).
     NoIsrFloor,
+    /// Fencing may shrink an ISR to one replica that has not responded since
+    /// (`last_replica_is_already_lost`).
+    UnprovenSurvivor,
     /// The high watermark moves with fewer than `min_isr` in-sync replicas.
     CommitBelowMinIsr,
     /// A replica outside the ISR may replace a dead leader.

@@ -34,6 +34,7 @@ const SUPPORTED: &[Weakening] = &[
     Weakening::WipedStaysInIsr,
     Weakening::NoBrokerEpoch,
     Weakening::NoIsrFloor,
+    Weakening::UnprovenSurvivor,
     Weakening::CommitBelowMinIsr,
     Weakening::UncleanElection,
     Weakening::MoveWithoutSync,

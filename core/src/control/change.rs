@@ -80,6 +80,9 @@ pub(super) fn changed(
     })
 }
 
+/// Pairs of a live broker and a fenced one. The first has responded since the second was fenced.
+pub(crate) type Outlived = BTreeSet<(BrokerId, BrokerId)>;
+
 /// Returns the first in-sync replica that can become leader. Its broker must be alive, not
 /// draining, and not in `without`.
 pub(super) fn candidate(

@@ -109,6 +109,10 @@ impl Control {
         let mut gone = review.timed_out;
         gone.extend(review.stopping);
         self.fence_all(draft, &gone);
+        if !gone.is_empty() {
+            // Partitions with one replica left commit nothing until its broker has responded.
+            self.send_heartbeats(now);
+        }
         for id in review.returned {
             let op = policy::unfence(draft.image(), id);
             draft.extend(op.into_iter().collect());
@@ -140,6 +144,7 @@ impl Control {
             // The controller sends itself no heartbeats, so it fills in its own session.
             if is_me {
                 session.last_ack = now;
+                session.answered = now;
                 session.gone = false;
                 session.applied = self
                     .applied
@@ -387,11 +392,18 @@ impl Control {
         // Skip the scan of the partitions if its inputs are the same as last time. The scan is
         // expensive because it visits every partition, and this function runs after every
         // heartbeat.
-        let inputs = (leading.current.at, avoid, lost, settled);
+        let inputs = (
+            leading.current.at,
+            avoid,
+            lost,
+            settled,
+            leading.outlived(image),
+        );
         if draft.is_empty() && leading.scanned.as_ref() == Some(&inputs) {
             return;
         }
-        let (_, avoid, lost, _) = &inputs;
+        let (_, avoid, lost, _, outlived) = &inputs;
+        draft.extend(policy::drop_outlived(draft.image(), outlived));
 
         leading.awaiting.retain(|at, alive| {
             successors::too_few_to_compare(draft.image(), *at).as_ref() == Some(alive)

@@ -175,7 +175,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::control::drain;
-    use crate::control::fixture::{b, done};
+    use crate::control::fixture::{b, done, without};
     use crate::control::image::{BrokerState, StoredConfig};
     use crate::control::policy;
     use crate::control::{Command, fixture};
@@ -192,11 +192,6 @@ mod tests {
         };
         let ops = policy::command(image, &command)?.ops;
         Ok(done(image, &ops).partitions().next().unwrap().2.clone())
-    }
-
-    fn without(image: &Image, gone: &[u32]) -> Image {
-        let gone: BTreeSet<_> = gone.iter().map(|id| b(*id)).collect();
-        done(image, &policy::fence(image, &gone, Rules::default()))
     }
 
     #[test]

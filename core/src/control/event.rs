@@ -378,8 +378,6 @@ mod tests {
     use crate::control::image::Op;
     use crate::control::{change, policy};
     use crate::ids::StorageId;
-    use crate::rules::Rules;
-    use std::collections::BTreeSet;
     use uuid::Uuid;
 
     fn with_topic() -> Image {
@@ -433,10 +431,7 @@ mod tests {
     #[test]
     fn what_a_lost_broker_leads_to_is_told_with_its_cause() {
         let image = with_topic();
-        let fenced = done(
-            &image,
-            &policy::fence(&image, &BTreeSet::from([b(1)]), Rules::default()),
-        );
+        let fenced = fixture::without(&image, &[1]);
         let told = differences(&image, &fenced);
         assert_eq!(
             kinds(&told),

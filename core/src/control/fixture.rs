@@ -1,11 +1,13 @@
 //! Images for tests of the control plane.
 
 use super::image::{BrokerEntry, BrokerState, Image, Op, PartitionEntry, StoredConfig, TopicEntry};
+use super::policy;
 use crate::ids::{
     At, BrokerEpoch, BrokerId, ClusterId, ControllerEpoch, LeaderEpoch, PartEpoch, RunId,
     StorageId, TopicId, TopicName, Voter,
 };
 use crate::peer::messages::AlterIsr;
+use crate::rules::Rules;
 use crate::wire::admin::TopicPatch;
 use std::sync::Arc;
 use uuid::Uuid;
@@ -122,4 +124,14 @@ pub(super) fn wish(image: &Image, isr: &[u32]) -> AlterIsr {
         part_epoch: entry.part_epoch,
         isr: isr.iter().map(|id| (b(*id), epoch(b(*id)))).collect(),
     }
+}
+
+/// Returns the image after these brokers were fenced, and all others have responded.
+pub(super) fn without(image: &Image, gone: &[u32]) -> Image {
+    let gone = gone.iter().map(|id| b(*id)).collect();
+    let image = done(image, &policy::fence(image, &gone, Rules::default()));
+
+    let live = image.brokers.keys().filter(|id| image.is_alive(**id));
+    let outlived = live.flat_map(|live| gone.iter().map(|id| (*live, *id)));
+    done(&image, &policy::drop_outlived(&image, &outlived.collect()))
 }

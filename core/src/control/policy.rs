@@ -7,7 +7,7 @@
 //! a dead member would shrink the ISR below `min_isr`, the member stays in the ISR. No records can
 //! be committed while it stays there, because it does not acknowledge them.
 
-use super::change::{Change, candidate, changed, lead, size};
+use super::change::{Change, Outlived, candidate, changed, lead, size};
 use super::image::{BrokerEntry, BrokerState, Image, Op, PartitionEntry, TopicEntry};
 use super::placement::{Load, internal_topics};
 use super::{
@@ -140,7 +140,7 @@ pub fn check(image: &Image, command: &Command) -> Result<Option<Arc<TopicEntry>>
 ///
 /// A fenced broker is removed from an ISR only if the ISR stays at or above its minimum size, and a
 /// live member remains to lead. If all members of an ISR are dead, they all stay in it, because
-/// each of them holds every committed record.
+/// each of them holds every committed record. Only [`drop_outlived`] leaves a single member.
 pub(crate) fn fence(image: &Image, gone: &BTreeSet<BrokerId>, rules: Rules) -> Vec<Op> {
     let mut ops = Vec::new();
     for id in gone {
@@ -167,8 +167,10 @@ pub(crate) fn fence(image: &Image, gone: &BTreeSet<BrokerId>, rules: Rules) -> V
 
         let floor = if rules.without(Weakening::NoIsrFloor) {
             1
-        } else {
+        } else if rules.without(Weakening::UnprovenSurvivor) {
             size(entry.floor(&topic.config))
+        } else {
+            size(entry.floor(&topic.config)).max(2)
         };
         for id in gone {
             let may_leave = next.isr.len() > floor
@@ -180,6 +182,24 @@ pub(crate) fn fence(image: &Image, gone: &BTreeSet<BrokerId>, rules: Rules) -> V
         ops.extend(changed(partition, entry, next));
     }
     ops
+}
+
+/// Returns the operations that leave a leader alone in its ISR, where `min_isr` allows that.
+///
+/// The leader must have outlived the other member. Otherwise it may have lost its volume already,
+/// and the only replica with the records could never be elected.
+pub(crate) fn drop_outlived(image: &Image, outlived: &Outlived) -> Vec<Op> {
+    if outlived.is_empty() {
+        return Vec::new();
+    }
+
+    let shrunk = image.partitions().filter_map(|(partition, topic, entry)| {
+        let leader = entry.leader.filter(|_| entry.floor(&topic.config) == 1)?;
+        let mut next = entry.clone();
+        next.isr.retain(|id| !outlived.contains(&(leader, *id)));
+        changed(partition, entry, next)
+    });
+    shrunk.collect()
 }
 
 /// Returns the operations that move partition leaderships off the brokers in `from`, whose storage
@@ -542,6 +562,17 @@ mod tests {
                 &[alter_isr(&fenced, &request, Rules::default()).unwrap()],
             );
             assert_eq!(only(&after).1.isr, isr);
+        }
+    }
+
+    #[test]
+    fn a_leader_is_left_alone_only_once_it_has_outlived_the_other_member() {
+        for (min_isr, survivor, members) in [(1, 2, 1), (1, 3, 2), (2, 2, 2)] {
+            let image = with_topic(3, min_isr, &[1, 2]);
+            let image = done(&image, &fence(&image, &ids(&[1]), Rules::default()));
+            let outlived = Outlived::from([(b(survivor), b(1))]);
+            let (_, entry) = only(&done(&image, &drop_outlived(&image, &outlived)));
+            assert_eq!((entry.leader, entry.isr.len()), (Some(b(2)), members));
         }
     }
 

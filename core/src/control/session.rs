@@ -7,7 +7,8 @@
 //! echoes that number. The session is renewed from that time, because a late acknowledgment does
 //! not prove that the broker is still alive.
 
-use super::image::BrokerState;
+use super::change::Outlived;
+use super::image::{BrokerState, Image};
 use super::machine::{Control, Stop};
 use super::state::{BrokerSession, Leading, Role};
 use super::timing::Timing;
@@ -28,6 +29,21 @@ impl Leading {
             session.last_ack = session.last_ack.max(earliest);
             session.heard = session.heard.map(|heard| heard.max(earliest));
         }
+    }
+
+    /// Returns which live brokers have answered a heartbeat since which others were fenced.
+    pub(super) fn outlived(&self, image: &Image) -> Outlived {
+        let mut outlived = Outlived::new();
+        for (fenced_id, fenced) in self.sessions.iter().filter(|(id, _)| !image.is_alive(**id)) {
+            for (live_id, live) in self.sessions.iter().filter(|(id, _)| image.is_alive(**id)) {
+                // After a restart of either, they may have to compare their logs (R7).
+                let has_restarted = live.admitted.max(fenced.admitted) >= fenced.since;
+                if live.answered >= fenced.since && !has_restarted {
+                    outlived.insert((*live_id, *fenced_id));
+                }
+            }
+        }
+        outlived
     }
 
     /// Returns whether a proposal is overdue, although another voter responds and could lead.

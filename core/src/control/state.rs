@@ -2,6 +2,7 @@
 //! or controller, and the brokers' sessions.
 
 use super::balance::Balance;
+use super::change::Outlived;
 use super::handover::Handovers;
 use super::image::{Image, ImageHash, Op};
 use super::timing::Timing;
@@ -192,7 +193,8 @@ pub(super) struct Leading {
     /// - The brokers that are stopping or have a storage failure.
     /// - The brokers that have been unresponsive for so long that they count as lost.
     /// - Whether all voters are alive, or this controller has waited long enough for them.
-    pub(super) scanned: Option<(At, BTreeSet<BrokerId>, BTreeSet<BrokerId>, bool)>,
+    /// - Which brokers have outlived the fenced ones.
+    pub(super) scanned: Option<ScanInputs>,
     pub(super) balance: Balance,
     pub(super) handovers: Handovers,
     /// When this broker became the controller of this epoch.
@@ -300,7 +302,8 @@ pub(super) struct BrokerSession {
     pub(super) must_apply: At,
     /// When this controller registered the current process, or 0 if an earlier controller did.
     pub(super) admitted: Mono,
-    /// The start of the period in which the broker has responded without interruption.
+    /// The start of the period in which the broker has responded without interruption. Fencing
+    /// restarts it.
     pub(super) since: Mono,
     /// When the broker was last seen fenced, stopping or unable to write.
     pub(super) unfit_at: Mono,
@@ -344,6 +347,9 @@ impl BrokerSession {
         };
     }
 }
+
+/// See [`Leading::scanned`].
+type ScanInputs = (At, BTreeSet<BrokerId>, BTreeSet<BrokerId>, bool, Outlived);
 
 /// An image's position (controller epoch and version) and its expected hash.
 pub(super) type ImageId = (At, ImageHash);

@@ -174,6 +174,10 @@ pub const NAMED: &[Scenario] = &[
         replication::late_registration_of_a_dead_process,
     ),
     three("last_replica_standing", replication::last_replica_standing),
+    five(
+        "last_replica_is_already_lost",
+        replication::last_replica_is_already_lost,
+    ),
     three(
         "leader_resumes_same_epoch",
         replication::leader_resumes_same_epoch,

@@ -79,6 +79,7 @@ mutants! {
     a_wiped_in_sync_replica_is_found: WipedStaysInIsr in "wiped_replica_still_in_isr" x 5;
     ignoring_registrations_is_found: NoBrokerEpoch in "join_request_outlives_restart" x 10;
     a_missing_floor_is_found: NoIsrFloor in "last_replica_standing" x 5;
+    an_unproven_survivor_is_found: UnprovenSurvivor in "last_replica_is_already_lost" x 5;
     committing_below_the_floor_is_found: CommitBelowMinIsr in "commits_with_too_few_copies" x 10;
     an_unclean_election_is_found: UncleanElection in "stale_replica_is_not_elected" x 5;
     ending_a_move_before_it_is_in_sync_is_found: MoveWithoutSync in "move_ends_before_sync" x 5, "changes_5" x 50;

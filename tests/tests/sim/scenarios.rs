@@ -54,6 +54,7 @@ scenarios! {
     join_request_outlives_restart
     late_registration_of_a_dead_process
     last_replica_standing
+    last_replica_is_already_lost
     leader_resumes_same_epoch
     commits_with_too_few_copies
     stale_replica_is_not_elected

@@ -502,6 +502,36 @@ pub(super) fn last_replica_standing(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
+/// Of two replicas with `min_isr` 1, one crashes as the other restarts on an empty volume. The
+/// controller notices the crash first.
+pub(super) fn last_replica_is_already_lost(world: &mut World) -> Flow {
+    world.run_until(5_000, |world| {
+        world.ids().into_iter().all(|id| world.is_active(id))
+    })?;
+    let topic = world.create_topic("stage", 5, 2, 1)?;
+    let controller = controller_but(world, None)?;
+    world.run_until(3_000, |world| world.unhealed().is_none())?;
+    let partition = (0..5)
+        .map(|partition| TopicPartition { topic, partition })
+        .find(|partition| !isr(world, *partition).contains(&controller))
+        .expect("replicas are spread over all brokers");
+    world.publish_acked(partition, 3_000)?;
+
+    let mut members = isr(world, partition);
+    if world.rng.chance(500) {
+        members.reverse();
+    }
+    let (crashed, wiped) = (members[0], members[1]);
+    world.kill(crashed);
+    world.lose_volume(wiped);
+    world.start(wiped);
+    world.run_for(5_000)?;
+
+    world.start(crashed);
+    new_leader(world, partition, wiped)?;
+    world.heal_and_converge()
+}
+
 /// A leader's process restarts so quickly that no other broker notices.
 pub(super) fn leader_resumes_same_epoch(world: &mut World) -> Flow {
     let cast = cast(world)?;
