@@ -16,6 +16,8 @@ export class HandlerCall {
   timeout;
   /** Stops waiting for the handler. @type {() => void} */
   abandon = () => {};
+  /** Resolves when the handler ends, also after it was abandoned. */
+  ended = Promise.resolve();
 
   /** Asks the handler to stop. @param {Error} reason */
   notify(reason) {
@@ -38,7 +40,7 @@ export class HandlerCall {
     try {
       return await new Promise((resolve, reject) => {
         this.abandon = () => resolve(ABANDONED);
-        Promise.resolve(handler(this.#abort.signal)).then(resolve, reject);
+        this.ended = Promise.resolve(handler(this.#abort.signal)).then(resolve, reject);
       });
     } finally {
       clearTimeout(this.#timer);

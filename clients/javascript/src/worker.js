@@ -10,7 +10,7 @@ import { Renewals } from './renewals.js';
 import { pause } from './retry.js';
 import { SharedRequests } from './shared.js';
 import { spansOf } from './tracing.js';
-import { Release, WAIT, Work, failed, isRelease } from './work.js';
+import { Release, Retry, WAIT, Work, failed, isRelease } from './work.js';
 
 /**
  * @template [T=any]
@@ -63,6 +63,8 @@ const RELEASE_TIMEOUT_MS = 4_000;
 const RETRY_WINDOW_MS = 2_000;
 /** The pause between those requests. */
 const OUTAGE_PAUSE_MS = 500;
+/** A second handler lets a record succeed after one has hung. More would only pile up. */
+const HANDLERS_PER_RECORD_MAX = 2;
 /** No broker confirmed a request, so its result must be sent again. */
 const OUTAGE = Symbol('outage');
 
@@ -76,6 +78,8 @@ export class Worker {
   #isStopping = false;
   /** The handlers that run. @type {Set<HandlerCall>} */
   #running = new Set();
+  /** How many abandoned handlers still run, for each record that has any. @type {Map<string, number>} */
+  #hung = new Map();
   /** Until a broker has responded, silence is more likely a wrong address than an outage. */
   #hasConnected = false;
   #isDisconnected = false;
@@ -248,6 +252,9 @@ export class Worker {
    * @param {Work} work
    */
   async #run(call, record, name, work) {
+    const id = `${name} of ${work.topic}`;
+    if ((this.#hung.get(id) ?? 0) >= HANDLERS_PER_RECORD_MAX) throw new Retry('the handler of an earlier attempt is still running');
+
     const timeoutMs = Number(this.#options.workTimeoutMs ?? this.#options.workMaxMs);
     const graceMs = work.ackWaitMs;
     const onTimeout = () =>
@@ -259,6 +266,8 @@ export class Worker {
       const result = await call.run(handle, { timeoutMs, graceMs, onTimeout });
       if (result !== ABANDONED || !call.timeout) return result;
       work.say(`the handler of ${name} has not ended: its attempt fails, and its result will be ignored`);
+      this.#countHung(id, 1);
+      call.ended.then(() => this.#countHung(id, -1));
       throw call.timeout;
     } catch (error) {
       // A release or snooze counts no attempt, so a record that always times out would never be dead-lettered.
@@ -266,6 +275,13 @@ export class Worker {
     } finally {
       this.#running.delete(call);
     }
+  }
+
+  /** @param {string} id @param {number} change */
+  #countHung(id, change) {
+    const count = (this.#hung.get(id) ?? 0) + change;
+    if (count > 0) this.#hung.set(id, count);
+    else this.#hung.delete(id);
   }
 }
 

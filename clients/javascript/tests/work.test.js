@@ -362,6 +362,16 @@ test('a delay of zero publishes at once', options, async () => {
 
 const TIMED_OUT = 'the handler exceeded the work timeout of 200 ms';
 
+test('at most two handlers run for one record', options, async () => {
+  const topic = await topicOf(['hangs']);
+  await client.admin.alterGroup(groupOf(topic), topic, { ack_wait_ms: 3_000, max_attempts: 4, backoff_initial_ms: 0 });
+  const attempts = [];
+  const stop = working(topic, ({ attempt }) => new Promise(() => attempts.push(attempt)), { workTimeoutMs: 200, waitMs: 200 });
+  assert.match((await dead(topic)).headers['dead-letter-reason'], /still running/);
+  await stop();
+  assert.deepEqual(attempts, [1, 2]);
+});
+
 test('a hung handler stops neither other records nor its worker', options, async () => {
   const topic = await topicOf(['hangs', 'good']);
   await client.admin.alterGroup(groupOf(topic), topic, { ack_wait_ms: 3_000, max_attempts: 2 });

@@ -38,6 +38,20 @@ def test_a_hung_handler_stops_neither_other_records_nor_its_worker(client, topic
     assert seen == [("good", 1, False), ("hangs", 1, True), ("hangs", 2, True)]
 
 
+def test_at_most_two_handlers_run_for_one_record(client, topic, never):
+    client.admin.alter_group(group_of(topic), topic, ack_wait_ms=3_000, max_attempts=4, backoff_initial_ms=0)
+    client.producer(topic).publish("hangs")
+    attempts = []
+
+    def handle(record):
+        attempts.append(record.attempt)
+        never.wait()
+
+    with working(client, topic, handle, work_timeout=0.2, wait=0.2):
+        assert "still running" in dead(client, topic).headers["dead-letter-reason"]
+    assert attempts == [1, 2]
+
+
 def test_a_hung_async_handler_is_notified_and_then_cancelled(cluster, client, topic):
     client.admin.alter_group(group_of(topic), topic, ack_wait_ms=3_000, max_attempts=1)
     client.producer(topic).publish_many(["hangs", "good"])

@@ -43,6 +43,8 @@ _OUTAGE_PAUSE = 0.5
 _RELEASE_TIMEOUT = 4.0
 #: A thread cannot be killed. The worker ends once its hung threads outnumber its lanes by more than this.
 _HUNG_THREADS_MAX = 100
+#: A second handler lets a record succeed after one has hung. More would only pile up.
+_HANDLERS_PER_RECORD_MAX = 2
 
 
 @dataclass
@@ -75,8 +77,8 @@ class WorkerCore:
         self.failure: Optional[BaseException] = None
         #: The lanes that the worker waits for.
         self.lanes: set[Lane] = set()
-        #: The lanes that were replaced because their handler did not end.
-        self._hung: list[Lane] = []
+        #: The lanes that were replaced because their handler did not end, each with the name of its record.
+        self._hung: list[tuple[Lane, str]] = []
         self._work = Work(transport, topic, group, own_name(), settings.priority)
         self._handler = handler
         self._timeout_reason = f"the handler exceeded the work timeout of {settings.work_max:g} s"
@@ -165,8 +167,8 @@ class WorkerCore:
     def _replace(self, lane: Lane, job: _Job, successor: Lane) -> None:
         """Give the place of a lane whose handler does not end to a new lane."""
         _LOG.warning("the handler of %s has not ended: its attempt fails, and its result will be ignored", _name_of(job.record))
-        self._hung = [hung for hung in self._hung if hung.is_running()]
-        self._hung.append(lane)
+        self._hung = [(hung, name) for hung, name in self._hung if hung.is_running()]
+        self._hung.append((lane, _name_of(job.record)))
         if len(self._hung) > self.settings.workers + _HUNG_THREADS_MAX:
             self.fail(PubsubError(f"{len(self._hung)} handlers still run after their work timeout: restart the process to end them"))
         self._start(successor, inherited=job.record)
@@ -263,6 +265,9 @@ class WorkerCore:
 
     def _call(self, job: _Job) -> Steps[Outcome]:
         """Call the handler. A release or snooze after the work timeout becomes a failure."""
+        if sum(lane.is_running() for lane, name in self._hung if name == _name_of(job.record)) >= _HANDLERS_PER_RECORD_MAX:
+            return Raised(Retry("the handler of an earlier attempt is still running"))
+
         outcome = yield Call(lambda: self._handler(job.record))
         # A release counts no attempt, so a record that always times out would never be dead-lettered.
         if job.has_timed_out and isinstance(outcome, Raised) and isinstance(outcome.error, Release):
