@@ -22,6 +22,9 @@ use std::collections::BTreeMap;
 /// dead letters and selectors, which clients of release 0.3.0 cannot parse. It is not a query
 /// parameter, because brokers of that release reject unknown parameters.
 pub const WITH_DISCARDED_HEADER: &str = "x-pubsub-with-discarded";
+/// Request header of an export of progress. With the value `true`, the entries include the later
+/// parts of large queues, which clients of release 0.4.0 cannot parse.
+pub const WITH_PARTS_HEADER: &str = "x-pubsub-with-parts";
 /// Response header of an export: the first offset that the partition retains.
 pub const LOG_START_HEADER: &str = "x-pubsub-log-start";
 /// Response header of an export: the offset at which the next page starts.
@@ -32,8 +35,8 @@ pub const OFFSET_END: Offset = (1 << 40) - 1;
 /// The maximum number of batches in one import. The number is limited because the broker stores
 /// each batch as a database row, and writes all of those rows in a single SQLite transaction.
 pub const IMPORT_BATCHES_MAX: usize = 5_000;
-/// The maximum number of ranges of acknowledged jobs that a work queue can have in one partition.
-/// The number is limited because all ranges are written to the log as a single record.
+/// The maximum number of ranges of acknowledged jobs in one entry of a backup, and in one record of
+/// a coordinator's log.
 pub const QUEUE_RANGES_MAX: usize = WORK_HELD_MAX + 2 * WORK_OPEN_MAX;
 /// The number of low bits of a pagination cursor that hold the position within a partition. The
 /// remaining high bits hold the number of the partition in the internal topic that is being
@@ -183,6 +186,13 @@ pub struct Progress {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub selectors: Vec<Selector>,
+    /// Above 0, the entry has further acknowledged jobs and retries of a large queue. Importing it requires feature level 10.
+    #[serde(default, skip_serializing_if = "is_first")]
+    pub part: u32,
+}
+
+fn is_first(part: &u32) -> bool {
+    *part == 0
 }
 
 /// The dead letters of one queue that have been redriven or discarded, in one partition.
@@ -345,6 +355,9 @@ impl Progress {
                 .iter()
                 .flat_map(|redriven| redriven.topic.as_str().bytes()),
         );
+        if self.part > 0 {
+            key.extend(self.part.to_be_bytes());
+        }
         Sha256::digest(key)
             .iter()
             .take(POSITION_BITS as usize / 8)

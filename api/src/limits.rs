@@ -293,13 +293,15 @@ pub const PEER_RESPONSE_BYTES_MAX: usize = POLL_BYTES_MAX + LARGE_BATCH_BYTES_MA
 /// releases accept only the size of the largest client request plus a header. Only frames that
 /// carry large batches exceed that older limit.
 pub const LINK_BODY_BYTES_MAX: usize = PEER_RESPONSE_BYTES_MAX;
-/// Maximum number of open jobs of one group in one partition, whether in flight or waiting for
-/// redelivery.
+/// Maximum number of one group's jobs in one partition that are in flight or being dead-lettered.
+/// Waiting jobs count too, once [`WORK_SHARED_WEIGHT_MAX`] is used up.
 pub const WORK_OPEN_MAX: usize = 10_000;
 /// Maximum number of records in one partition that a work queue holds back because an earlier
-/// record with the same key is unfinished. Above this limit, all later records of the partition
-/// wait too, whatever their key.
+/// record with the same key is unfinished, once [`WORK_SHARED_WEIGHT_MAX`] is used up. Above this
+/// limit, all later records of the partition wait too, whatever their key.
 pub const WORK_HELD_MAX: usize = 100_000;
+/// A fair queue looks for further keys until this many keys of a partition wait for their turn.
+pub const WORK_TURNS_MAX: usize = 50_000;
 /// A work queue's coordinator scans a partition for more jobs when fewer than this many known jobs
 /// are ready for delivery.
 pub const WORK_AHEAD_MIN: usize = 1_000;
@@ -309,10 +311,13 @@ pub const WORK_PEEK_RECORDS: usize = 2_000;
 /// Approximate number of bytes that a work queue's coordinator reads in one scan of a partition for
 /// new jobs. See also [`WORK_PEEK_RECORDS`].
 pub const WORK_PEEK_BYTES: usize = 1 << 20;
-/// Maximum number of entries that one coordinator keeps in memory for all its work queues. An entry
-/// is a record or a range of finished offsets. That many entries use about 16 MiB. Above this
-/// limit, a partition is scanned for new jobs only after all of its known jobs have been delivered.
+/// The size of an *entry*, the unit of the memory of work queues, in bytes.
+pub const WORK_ENTRY_BYTES: usize = 40;
+/// Number of entries that one coordinator has for all its work queues: 16 MB. Once it has used these
+/// and the shared ones, a partition is scanned only after all of its known jobs have been delivered.
 pub const WORK_WEIGHT_MAX: usize = 400_000;
+/// Number of further entries that the coordinators of one broker share: 200 MB.
+pub const WORK_SHARED_WEIGHT_MAX: usize = 5_000_000;
 /// Default number of failed attempts after which a job is dead-lettered.
 pub const WORK_ATTEMPTS_DEFAULT: u32 = 10;
 /// Default time after which an unacknowledged job is redelivered, in milliseconds.
@@ -332,7 +337,7 @@ pub const WORK_RATE_PERIOD_MS_DEFAULT: u64 = 1_000;
 pub const WORK_RATE_PERIOD_MS_MAX: u64 = 86_400_000;
 /// Maximum number of ranges of finished offsets, over all partitions of a work queue, up to which
 /// undelivered jobs can be cancelled. Such a job is remembered as a range until all jobs before it
-/// are finished. The limit is an eighth of the coordinator's memory, [`WORK_WEIGHT_MAX`].
+/// are finished. The limit applies once [`WORK_SHARED_WEIGHT_MAX`] is used up.
 pub const WORK_CANCEL_RANGES_MAX: usize = 50_000;
 /// Delay before a failed dead-letter write is retried, in milliseconds.
 pub const WORK_DEAD_LETTER_RETRY_MS: u64 = 2_000;
@@ -357,7 +362,7 @@ pub const REDRIVE_EXCLUDED_RANGES_MAX: usize = 4_000;
 /// them from the jobs that it has processed. It forgets everything before the oldest of them.
 pub const WORK_PASSED_OVER_RANGES_MAX: usize = 1_000;
 /// Number of recently redriven jobs that a work queue remembers, so that it can recognize a second
-/// dead letter for the same job. The number equals the limit on open jobs in a partition.
+/// dead letter for the same job. The number equals the limit on jobs in flight in a partition.
 pub const REDRIVE_JOBS_REMEMBERED: usize = WORK_OPEN_MAX;
 /// Maximum time that a coordinator keeps a worker waiting for jobs, in milliseconds.
 pub const WORK_WAIT_MS_MAX: u64 = 5_000;

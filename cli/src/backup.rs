@@ -25,7 +25,7 @@ mod upload;
 
 pub(crate) use bucket::Bucket;
 pub(crate) use failures::Failures;
-pub(crate) use format::{EXTENDED_FEATURE_LEVEL, FORMAT_PLAIN};
+pub(crate) use format::FORMAT_PLAIN;
 pub(crate) use manifest::{Manifest, SavedFile, SavedGroup, SavedLog, SavedTopic};
 pub(crate) use missing::Missing;
 pub(crate) use origin::{Origin, Verifier};
@@ -40,9 +40,7 @@ use crate::signals::say;
 use catalog::{Summary, shown_pruned};
 use clap::Args;
 use destination::Destination;
-use format::{
-    FORMAT_CHUNKED, FORMAT_CHUNKED_EXTENDED, FORMAT_STORED, is_extended_queue, is_extended_topic,
-};
+use format::{FORMAT_STORED, chunked, is_extended_queue, is_extended_topic, needs_queue_format};
 use indicatif::{HumanBytes, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use manifest::{at_path, now};
 use outage::Outage;
@@ -218,11 +216,7 @@ async fn to_bucket(
             "your token is not allowed to read any topic",
         ));
     }
-    manifest.version = if manifest.is_extended() {
-        FORMAT_CHUNKED_EXTENDED
-    } else {
-        FORMAT_CHUNKED
-    };
+    manifest.version = chunked(manifest.version);
     let upload = Upload::start(bucket, &manifest, args.full).await?;
     let saved = tokio::select! {
         saved = save(outage, Destination::Bucket(&upload), &mut manifest, args.quiet) => saved,
@@ -469,6 +463,11 @@ async fn plan(outage: &Outage<'_>, named: &[String]) -> Result<Manifest, Failure
     let has_selectors = manifest.groups.iter().any(|it| !it.selectors.is_empty());
     if has_selectors || queues.any(is_extended_queue) || configs.any(is_extended_topic) {
         manifest.extend_format();
+    }
+    let groups = manifest.groups.iter();
+    let mut settings = groups.flat_map(|group| group.work.iter().chain(&group.selectors));
+    if settings.any(needs_queue_format) {
+        manifest.extend_format_for_queues();
     }
     Ok(manifest)
 }

@@ -8,9 +8,8 @@ mod state;
 mod topics;
 
 use crate::backup::{
-    AT_ONCE, Bucket, EXTENDED_FEATURE_LEVEL, FORMAT_PLAIN, Failures, Manifest, Missing, Origin,
-    SavedGroup, SavedTopic, StorageArgs, Verifier, catalog, is_unsupported, progress, salvage,
-    shown, warn_of_omissions,
+    AT_ONCE, Bucket, FORMAT_PLAIN, Failures, Manifest, Missing, Origin, SavedGroup, SavedTopic,
+    StorageArgs, Verifier, catalog, is_unsupported, progress, salvage, shown, warn_of_omissions,
 };
 use crate::connection::Connection;
 use crate::exit::Failure;
@@ -371,15 +370,14 @@ impl<'a> Restore<'a> {
 
     /// Checks that the cluster can store everything that a backup in an extended format holds.
     async fn require_feature_level(&self) -> Result<(), Failure> {
-        if !self.manifest.needs_feature_level() {
+        let Some(level) = self.manifest.feature_level() else {
             return Ok(());
-        }
+        };
 
         // The check needs a topic that the token may import into, but the topic need not exist. The
         // last name is for a backup without topics. A token that may use none of the names cannot
         // restore anything.
         let backup = Backup::new(&self.client);
-        let level = EXTENDED_FEATURE_LEVEL;
         let names = self.manifest.topics.iter().map(|topic| topic.name.as_str());
         for name in names.chain(["restore"]) {
             let Err(error) = backup.require_feature_level(name, level).await else {
@@ -391,7 +389,7 @@ impl<'a> Restore<'a> {
                 code if code == Some(ProblemCode::ValidationFailed) || is_unsupported(&error) => {
                     return Err(Failure::from(error).hint(format!(
                         "nothing was restored: a backup of format version {} needs feature level {level}. Upgrade \
-                         all brokers to a version after 0.3.0, and retry ten minutes later",
+                         all brokers to a version that has it, and retry ten minutes later",
                         self.manifest.version
                     )));
                 }

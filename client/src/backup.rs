@@ -5,7 +5,7 @@ use crate::transport::{CallError, Request, Transport, segment};
 use bytes::Bytes;
 use pubsub_api::backup::{
     DelayedImport, DelayedPage, LOG_START_HEADER, NEXT_OFFSET_HEADER, Progress, ProgressPage,
-    WITH_DISCARDED_HEADER,
+    WITH_DISCARDED_HEADER, WITH_PARTS_HEADER,
 };
 use pubsub_api::ids::Offset;
 use pubsub_api::record::Batch;
@@ -134,6 +134,7 @@ impl Backup {
             .json(
                 Request::get("/export/progress")
                     .header(WITH_DISCARDED_HEADER, HeaderValue::from_static("true"))
+                    .header(WITH_PARTS_HEADER, HeaderValue::from_static("true"))
                     .query("cursor", cursor)
                     .patience(TIMEOUT),
             )

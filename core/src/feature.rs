@@ -106,6 +106,10 @@ pub enum Feature {
     ReservedSelectors,
     /// A mirror's worker can remove a group's selector.
     SelectorRemoval,
+    /// A queue's state in one partition can exceed one log record, and one entry of a backup.
+    LargeQueues,
+    /// A worker can choose the timeout of a delivery.
+    DeliveryTimeouts,
 }
 
 impl Feature {
@@ -157,6 +161,8 @@ impl Feature {
             | Self::ExtendedQuotas => 9,
             Self::EncryptedIssuers
             | Self::InheritedPositions
+            | Self::DeliveryTimeouts
+            | Self::LargeQueues
             | Self::NegativeOffsets
             | Self::SelectorRemoval
             | Self::ReservedSelectors => 10,

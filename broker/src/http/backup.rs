@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use http::HeaderValue;
 use pubsub_core::backup::{
     CURSOR_MAX, DelayedImport, DelayedPage, LOG_START_HEADER, Marks, NEXT_OFFSET_HEADER, Progress,
-    ProgressPage, WITH_DISCARDED_HEADER,
+    ProgressPage, WITH_DISCARDED_HEADER, WITH_PARTS_HEADER,
 };
 use pubsub_core::ids::Offset;
 use pubsub_core::mirror::wire::METADATA_VERSION_HEADER;
@@ -19,7 +19,7 @@ use pubsub_core::wire::error::Problem;
 use serde_json::{Value, json};
 
 /// The highest feature level that a backup can need.
-const FEATURE_LEVEL_MAX: u16 = 9;
+const FEATURE_LEVEL_MAX: u16 = 10;
 
 /// Exports a partition's committed batches as they are stored, for a backup.
 #[utoipa::path(
@@ -70,7 +70,7 @@ pub(crate) async fn export_records(
         ("from" = Option<u64>, Query, minimum = 0, description = "The offset at which the partition's log \
             must end before this import; default 0"),
         ("end" = Option<u64>, Query, minimum = 0, description = "The log end offset after the import; default: the end of the last batch"),
-        ("feature_level" = Option<u32>, Query, minimum = 1, maximum = 9, description = "Fail unless the \
+        ("feature_level" = Option<u32>, Query, minimum = 1, maximum = 10, description = "Fail unless the \
             cluster has reached this feature level. This is checked even if the topic does not exist"),
     ),
     request_body(content((Vec<u8> = "application/vnd.pubsub.batch"))),
@@ -119,6 +119,8 @@ pub(crate) async fn import_records(
             value from the previous response"),
         ("X-Pubsub-With-Discarded" = Option<String>, Header, description = "With `true`, the entries include \
             discarded dead letters"),
+        ("X-Pubsub-With-Parts" = Option<String>, Header, description = "With `true`, a large queue has \
+            several entries. Otherwise it has only the first, and a restore repeats the jobs of the others"),
     ),
     responses((status = 200, description = "One page", body = ProgressPage))
 )]
@@ -129,8 +131,11 @@ pub(crate) async fn export_progress(
     require_version(&app, &call).await?;
     let mut page = backup::progress::export(&app, &call.cx, cursor(&call)?).await?;
 
-    let asked = call.headers.get(WITH_DISCARDED_HEADER);
-    if asked.is_none_or(|value| value != "true") {
+    let is_asked = |name| call.headers.get(name).is_some_and(|value| value == "true");
+    if !is_asked(WITH_PARTS_HEADER) {
+        page.progress.retain(|entry| entry.part == 0);
+    }
+    if !is_asked(WITH_DISCARDED_HEADER) {
         for letters in page.progress.iter_mut().flat_map(|it| &mut it.redriven) {
             letters.discarded = Marks::default();
         }

@@ -59,11 +59,10 @@ pub(crate) async fn require_feature_level(
     cx.may_import(name)?;
     service.image().await?;
 
-    let feature = if level > Feature::Backups.level() {
-        Feature::ExtendedJobControl
-    } else {
-        Feature::Backups
-    };
+    let feature = [Feature::Backups, Feature::ExtendedJobControl]
+        .into_iter()
+        .find(|feature| feature.level() >= level)
+        .unwrap_or(Feature::LargeQueues);
     service
         .require_level(feature, "the contents of this backup")
         .await

@@ -21,12 +21,12 @@ use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::feature::Feature;
 use pubsub_core::group::requests;
 use pubsub_core::group::work::{
-    Receipt, Take, Verdicts, WaitingFor, WorkRequest, Worked, warnings,
+    Receipt, Take, Verdicts, WaitingFor, WorkRequest, Worked, hash_of_key, warnings,
 };
 use pubsub_core::ids::{ConsumerId, GroupId};
 use pubsub_core::limits::{
-    POLL_RECORDS_MAX, POLL_TIMEOUT_MS_MAX, POLL_WAIT_MS_MAX, WORK_DELAY_MS_MAX, WORK_OPEN_MAX,
-    WORK_REASON_BYTES_MAX, WORK_WAIT_MS_MAX,
+    POLL_RECORDS_MAX, POLL_TIMEOUT_MS_MAX, POLL_WAIT_MS_MAX, WORK_ACK_WAIT_MS, WORK_DELAY_MS_MAX,
+    WORK_OPEN_MAX, WORK_REASON_BYTES_MAX, WORK_WAIT_MS_MAX,
 };
 use pubsub_core::quota::Rate;
 use pubsub_core::wire::error::ProblemCode;
@@ -88,7 +88,7 @@ pub(crate) async fn take(
     cx.may_consume(&request.topic, Some(&request.group_id))?;
 
     let verdicts = parse_verdicts(&request.take_outcomes())?;
-    let (records_max, wait) = count_and_wait(&request)?;
+    let (take, wait) = take_and_wait(&request)?;
 
     let topic = match service.user_topic(cx, &request.topic).await {
         Err(error) if error.code() == ProblemCode::TopicNotFound => {
@@ -97,6 +97,7 @@ pub(crate) async fn take(
         found => found?,
     };
     allow_verdicts(service, &verdicts).await?;
+    allow_timeout(service, take.ack_wait_ms).await?;
     require_destination(service, &topic, &request.group_id).await?;
     if topic.name.as_str().ends_with(DEAD_LETTERS) {
         service.request_queue_history();
@@ -141,7 +142,7 @@ pub(crate) async fn take(
         cx: cx.clone(),
         group: request.group_id,
         consumer: request.consumer_id,
-        records_max,
+        take,
         deadline,
     };
     // Run in a separate task that continues if the client disconnects, because jobs already
@@ -151,8 +152,8 @@ pub(crate) async fn take(
     response.await.unwrap_or_else(|_| Err(no_result()))
 }
 
-/// Returns how many jobs a take may return, and how long it may wait for the first.
-fn count_and_wait(request: &TakeBody) -> ServiceResult<(u32, Duration)> {
+/// Returns what to ask the coordinator for, and how long to keep asking.
+fn take_and_wait(request: &TakeBody) -> ServiceResult<(Take, Duration)> {
     within(
         "max_records",
         request.max_records.map(u64::from),
@@ -163,10 +164,29 @@ fn count_and_wait(request: &TakeBody) -> ServiceResult<(u32, Duration)> {
     let wait_ms = timeout_ms
         .unwrap_or(TIMEOUT_MS_DEFAULT)
         .min(POLL_WAIT_MS_MAX);
-    Ok((
-        request.max_records.unwrap_or(1),
-        Duration::from_millis(wait_ms),
-    ))
+    let name = request.consumer_id.as_ref();
+    let take = Take {
+        records_max: request.max_records.unwrap_or(1),
+        wait_ms: 0,
+        ack_wait_ms: valid_timeout(request.ack_wait_ms)?,
+        worker: name.map(|name| hash_of_key(name.as_str().as_bytes())),
+    };
+    Ok((take, Duration::from_millis(wait_ms)))
+}
+
+fn valid_timeout(ack_wait_ms: Option<u64>) -> ServiceResult<Option<u64>> {
+    let (shortest, longest) = WORK_ACK_WAIT_MS;
+    within("ack_wait_ms", ack_wait_ms, shortest..=longest)
+}
+
+/// Checks that no coordinator would ignore the timeout that a worker has chosen.
+async fn allow_timeout(service: &Service, ack_wait_ms: Option<u64>) -> ServiceResult<()> {
+    if ack_wait_ms.is_none() {
+        return Ok(());
+    }
+    service
+        .require_level(Feature::DeliveryTimeouts, "a timeout per delivery")
+        .await
 }
 
 /// Applies acknowledgements. Returns the response, and warnings about the request.
@@ -256,6 +276,10 @@ fn parse_verdicts(request: &AckBody) -> ServiceResult<Verdicts> {
         (true, Some(_)) => return missing("snooze"),
         (false, Some(_)) | (true, None) => {}
     }
+    if request.ack_wait_ms.is_some() && request.renew.is_empty() {
+        let msg = "ack_wait_ms applies only to the receipts in renew";
+        return Err(ServiceError::field("missing", &["body", "renew"], msg));
+    }
 
     let reason = request.reason.as_deref();
     Ok(Verdicts {
@@ -266,6 +290,8 @@ fn parse_verdicts(request: &AckBody) -> ServiceResult<Verdicts> {
         back: receipts("back", &request.back)?,
         snooze: receipts("snooze", &request.snooze)?,
         gone: vec![],
+        may_have_crashed: false,
+        ack_wait_ms: valid_timeout(request.ack_wait_ms)?,
         reason: reason
             .map(|text| text[..text.floor_char_boundary(WORK_REASON_BYTES_MAX)].to_owned()),
         delay_ms: within("delay_ms", request.delay_ms, 0..=WORK_DELAY_MS_MAX)?,
@@ -292,6 +318,7 @@ fn receipts(field: &str, texts: &[String]) -> ServiceResult<Vec<Receipt>> {
 
 /// Checks that every broker that can be the coordinator understands the acknowledgements.
 async fn allow_verdicts(service: &Service, verdicts: &Verdicts) -> ServiceResult<()> {
+    allow_timeout(service, verdicts.ack_wait_ms).await?;
     if verdicts.snooze.is_empty() {
         return service.allow_queues().await;
     }
@@ -327,7 +354,7 @@ struct Taking {
     cx: Context,
     group: GroupId,
     consumer: Option<ConsumerId>,
-    records_max: u32,
+    take: Take,
     deadline: Instant,
 }
 
@@ -371,8 +398,8 @@ impl Taking {
             // coordinator. Later iterations send an empty set.
             let verdicts = std::mem::take(&mut verdicts);
             let take = Take {
-                records_max: self.records_max,
                 wait_ms: next_wait_ms(&self.cx, self.deadline),
+                ..self.take
             };
             let mut worked = work(
                 &self.service,

@@ -2,7 +2,7 @@
 //! chunks in `data/`.
 
 use super::encryption::{Key, OVERHEAD_BYTES, Undecrypted, decrypt};
-use super::format::{FORMAT_CHUNKED, FORMAT_CHUNKED_EXTENDED};
+use super::format::{FORMAT_CHUNKED, FORMAT_CHUNKED_EXTENDED, FORMAT_CHUNKED_QUEUES};
 use super::manifest::{Manifest, checksum};
 use super::s3::{self, StorageArgs, Store};
 use crate::exit::Failure;
@@ -333,7 +333,13 @@ impl Bucket {
             sha256,
             content,
         } = serde_json::from_slice(&text).map_err(invalid)?;
-        if ![FORMAT_CHUNKED, FORMAT_CHUNKED_EXTENDED].contains(&version) {
+        if ![
+            FORMAT_CHUNKED,
+            FORMAT_CHUNKED_EXTENDED,
+            FORMAT_CHUNKED_QUEUES,
+        ]
+        .contains(&version)
+        {
             let text = format!(
                 "{}/{name} has format version {version}, which this program cannot read",
                 self.url

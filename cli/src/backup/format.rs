@@ -25,8 +25,33 @@ pub(super) const FORMAT_CHUNKED: u32 = 3;
 pub(super) const FORMAT_STORED_EXTENDED: u32 = 4;
 /// `FORMAT_CHUNKED` with fields that release 0.3.0 does not know.
 pub(super) const FORMAT_CHUNKED_EXTENDED: u32 = 5;
-/// The feature level that a cluster needs to restore a backup in an extended format.
-pub(crate) const EXTENDED_FEATURE_LEVEL: u16 = 9;
+/// `FORMAT_STORED` with queues that release 0.4.0 does not know.
+pub(super) const FORMAT_STORED_QUEUES: u32 = 6;
+/// `FORMAT_CHUNKED` with queues that release 0.4.0 does not know.
+pub(super) const FORMAT_CHUNKED_QUEUES: u32 = 7;
+/// The feature level that a cluster needs to restore version 4 or 5.
+pub(super) const EXTENDED_FEATURE_LEVEL: u16 = 9;
+/// The feature level that a cluster needs to restore version 6 or 7.
+pub(super) const QUEUES_FEATURE_LEVEL: u16 = 10;
+
+/// Returns the version in a bucket that has the content of `version`.
+pub(super) fn chunked(version: u32) -> u32 {
+    match version {
+        FORMAT_STORED => FORMAT_CHUNKED,
+        FORMAT_STORED_EXTENDED => FORMAT_CHUNKED_EXTENDED,
+        FORMAT_STORED_QUEUES => FORMAT_CHUNKED_QUEUES,
+        other => other,
+    }
+}
+
+/// Returns whether a queue's settings need version 6 or 7.
+pub(super) fn needs_queue_format(settings: &WorkSettings) -> bool {
+    let mut levels = settings.levels().into_iter();
+    levels.any(|(_, level)| level > EXTENDED_FEATURE_LEVEL)
+        // A selector also stores a value that is the default.
+        || settings.fair.is_some()
+        || settings.max_in_flight_per_key.is_some()
+}
 
 // These lists are the fields of versions 2 and 3, so they never change. A newer field is not
 // serialized while it has its default value.
@@ -135,14 +160,14 @@ mod tests {
         let progress = json!({"partition": 0, "committed": -1, "redriven": redriven});
         let progress: Progress = serde_json::from_value(progress).unwrap();
 
-        assert!(!is_extended_queue(&queue));
+        assert!(!is_extended_queue(&queue) && !needs_queue_format(&queue));
         assert!(!is_extended_progress(&progress));
         assert!(!is_extended_tenant(&Tenant::default()));
     }
 
     #[test]
     fn the_newest_format_covers_the_level_of_every_queue_setting() {
-        assert!(WorkSettings::newest_level() <= EXTENDED_FEATURE_LEVEL);
+        assert!(WorkSettings::newest_level() <= QUEUES_FEATURE_LEVEL);
     }
 
     #[test]

@@ -2,7 +2,9 @@
 //! lists.
 
 use super::format::{
-    FORMAT_CHUNKED, FORMAT_CHUNKED_EXTENDED, FORMAT_PLAIN, FORMAT_STORED, FORMAT_STORED_EXTENDED,
+    EXTENDED_FEATURE_LEVEL, FORMAT_CHUNKED, FORMAT_CHUNKED_EXTENDED, FORMAT_CHUNKED_QUEUES,
+    FORMAT_PLAIN, FORMAT_STORED, FORMAT_STORED_EXTENDED, FORMAT_STORED_QUEUES,
+    QUEUES_FEATURE_LEVEL,
 };
 use crate::exit::Failure;
 use pubsub_core::backup::chunks::Chunk;
@@ -319,14 +321,24 @@ impl Manifest {
         };
     }
 
-    /// Returns whether the backup has content that release 0.3.0 does not know.
-    pub(crate) fn is_extended(&self) -> bool {
-        [FORMAT_STORED_EXTENDED, FORMAT_CHUNKED_EXTENDED].contains(&self.version)
+    /// Switches to the version for large queues, and for the queue settings of feature level 10.
+    pub(super) fn extend_format_for_queues(&mut self) {
+        self.extend_format();
+        self.version = match self.version {
+            FORMAT_STORED_EXTENDED => FORMAT_STORED_QUEUES,
+            FORMAT_CHUNKED_EXTENDED => FORMAT_CHUNKED_QUEUES,
+            other => other,
+        };
     }
 
-    /// Returns whether the backup has content that brokers of release 0.3.0 cannot store.
-    pub(crate) fn needs_feature_level(&self) -> bool {
-        self.is_extended() && !self.basic_content
+    /// Returns the feature level of the content, unless brokers of release 0.3.0 can store it.
+    pub(crate) fn feature_level(&self) -> Option<u16> {
+        match self.version {
+            _ if self.basic_content => None,
+            FORMAT_STORED_EXTENDED | FORMAT_CHUNKED_EXTENDED => Some(EXTENDED_FEATURE_LEVEL),
+            FORMAT_STORED_QUEUES | FORMAT_CHUNKED_QUEUES => Some(QUEUES_FEATURE_LEVEL),
+            _ => None,
+        }
     }
 
     /// Returns whether everything was available, and is saved.
@@ -337,7 +349,7 @@ impl Manifest {
     /// Switches to a version that release 0.3.0 refuses. It would take the backup for a complete
     /// one, and prune the last backup that really is.
     pub(super) fn mark_incomplete(&mut self) {
-        if !self.is_extended() {
+        if self.feature_level().is_none() {
             self.extend_format();
             self.basic_content = true;
         }
@@ -382,13 +394,18 @@ impl Manifest {
             serde_json::from_slice(&text).map_err(|error| wrong(error.to_string()))?;
         match value["version"].as_u64() {
             Some(version)
-                if [FORMAT_PLAIN, FORMAT_STORED, FORMAT_STORED_EXTENDED]
-                    .map(u64::from)
-                    .contains(&version) => {}
+                if [
+                    FORMAT_PLAIN,
+                    FORMAT_STORED,
+                    FORMAT_STORED_EXTENDED,
+                    FORMAT_STORED_QUEUES,
+                ]
+                .map(u64::from)
+                .contains(&version) => {}
             Some(version) => {
                 let text = format!(
                     "the backup has format version {version}, but in a directory this program reads only versions \
-                     {FORMAT_PLAIN}, {FORMAT_STORED} and {FORMAT_STORED_EXTENDED}"
+                     {FORMAT_PLAIN}, {FORMAT_STORED}, {FORMAT_STORED_EXTENDED} and {FORMAT_STORED_QUEUES}"
                 );
                 return Err(wrong(text)
                     .hint("use the `pubsub` version that created the backup, or a newer one"));

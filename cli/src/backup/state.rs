@@ -53,12 +53,16 @@ pub(super) async fn save<'a>(
     pending.write(to, &mut manifest.topics, FILE).await?;
 
     let mut is_extended = false;
+    let mut has_parts = false;
     for topic in &mut manifest.topics {
         let all = progress.remove(&topic.name).unwrap_or_default();
         is_extended |= is_extended_topic(&topic.config) || all.iter().any(is_extended_progress);
+        has_parts |= all.iter().any(|entry| entry.part > 0);
         topic.progress = to.write_lines(topic.file("progress.jsonl"), all).await?;
     }
-    if is_extended {
+    if has_parts {
+        manifest.extend_format_for_queues();
+    } else if is_extended {
         manifest.extend_format();
     }
 

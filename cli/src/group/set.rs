@@ -29,6 +29,7 @@ Examples:
   pubsub group set mailers --topic orders --max-attempts 5 --ack-wait 2m
   pubsub group set mailers --topic orders --max-in-flight 20 --backoff-initial 5s --backoff-multiplier 2
   pubsub group set mailers --topic orders --rate-limit 100/m --backoff-jitter 50
+  pubsub group set mailers --topic orders --fair true --ordered false --max-in-flight-per-key 5
   pubsub group set mailers --topic orders --filter header:kind=order --filter key^=eu-
   pubsub group set mailers --topic orders --filter none --dead-letter-topic none
   pubsub group set mailers --topic orders --from latest       run this before the group's first worker starts
@@ -53,8 +54,8 @@ pub(crate) struct SetArgs {
     /// apply to all topics that match, now or later
     #[arg(long, value_parser = topics)]
     topic: String,
-    /// Dead-letter a record after this many failed attempts [default: 10]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(WORK_ATTEMPTS_MAX)))]
+    /// Dead-letter a record after this many failed attempts; 0 removes the limit [default: 10]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=i64::from(WORK_ATTEMPTS_MAX)))]
     max_attempts: Option<u32>,
     /// Visibility timeout, from 1s to 12h. A record is redelivered if its worker neither acknowledges it nor extends the timeout
     /// within this time [default: 30s]
@@ -94,6 +95,12 @@ pub(crate) struct SetArgs {
     /// Process records that have the same key one at a time, in order [default: true]
     #[arg(long, value_name = "true|false")]
     ordered: Option<bool>,
+    /// Let keys take turns, so that one key's backlog does not delay the others [default: false]
+    #[arg(long, value_name = "true|false")]
+    fair: Option<bool>,
+    /// With `--ordered false`: allow at most this many records of one key in flight; 0 removes the limit [default: 0]
+    #[arg(long, value_name = "N")]
+    max_in_flight_per_key: Option<u32>,
     /// Deliver only matching records; can be repeated. `none` removes the filter
     #[arg(long = "filter", value_name = "WHAT=TEXT|none", value_parser = condition)]
     filters: Vec<Filter>,
@@ -247,6 +254,8 @@ pub(super) async fn run(args: SetArgs) -> Result<(), Failure> {
         .map(|name| if name == "none" { String::new() } else { name });
     request.dead_letter_retention_ms = args.dead_letter_retention;
     request.ordered = args.ordered;
+    request.fair = args.fair;
+    request.max_in_flight_per_key = args.max_in_flight_per_key;
     request.filter = (!args.filters.is_empty()).then(|| {
         args.filters
             .into_iter()
@@ -324,6 +333,10 @@ pub(super) fn shown(work: &WorkStatus) -> String {
     } else {
         format!("to {}", work.dead_letter_topic)
     };
+    let attempts = match work.max_attempts {
+        0 => "no limit; if a worker reports a permanent failure, then".to_owned(),
+        count => format!("{count}, then"),
+    };
     let retention = match work.dead_letter_retention_ms {
         None | Some(0) => String::new(),
         Some(ms) => format!(" (retention {})", HumanDuration(Duration::from_millis(ms))),
@@ -341,7 +354,7 @@ pub(super) fn shown(work: &WorkStatus) -> String {
          {blocked}\
          records       {} in flight, {} waiting for a retry, {} being dead-lettered{expired}\n\
          idle workers  {}\n\
-         max attempts  {}, then {destination}{retention}\n\
+         max attempts  {attempts} {destination}{retention}\n\
          ack wait      {}\n\
          {}\n\
          keys          {}\n\
@@ -353,14 +366,9 @@ pub(super) fn shown(work: &WorkStatus) -> String {
         work.retries,
         work.dying,
         work.waiting_workers,
-        work.max_attempts,
         HumanDuration(Duration::from_millis(work.ack_wait_ms)),
         delivery(work),
-        if work.ordered {
-            "records with the same key are delivered one at a time, in order"
-        } else {
-            "in any order"
-        },
+        keys(work),
         if filter.is_empty() {
             "all records".to_owned()
         } else {
@@ -376,6 +384,18 @@ pub(super) fn shown(work: &WorkStatus) -> String {
             BeginAt::Latest => "with new records only",
         },
     )
+}
+
+/// Returns the line about ordering, the limit per key and fairness.
+fn keys(work: &WorkStatus) -> String {
+    let turns = if work.fair { "; keys take turns" } else { "" };
+    match (work.ordered, work.max_in_flight_per_key) {
+        (true, _) => {
+            format!("records with the same key are delivered one at a time, in order{turns}")
+        }
+        (false, 0) => format!("in any order{turns}"),
+        (false, limit) => format!("in any order, at most {limit} in flight per key{turns}"),
+    }
 }
 
 /// Returns the lines about pause, concurrency, rate and backoff.

@@ -15,7 +15,7 @@ use pubsub_client::brokers::parse_list;
 use pubsub_client::credentials::Credentials;
 use pubsub_client::transport::{Request, TransportConfig, segment};
 use pubsub_core::access::GrantSpecs;
-use pubsub_core::backup::{DelayedPage, ProgressPage, WITH_DISCARDED_HEADER};
+use pubsub_core::backup::{DelayedPage, ProgressPage, WITH_DISCARDED_HEADER, WITH_PARTS_HEADER};
 use pubsub_core::health::assessment::Cause;
 use pubsub_core::ids::{At, GroupId, Offset, Reader, TopicName};
 use pubsub_core::mirror::wire::{
@@ -328,7 +328,8 @@ impl Cluster {
         while let Some(cursor) = next {
             let request = self
                 .state_page("/export/progress", cursor)
-                .header(WITH_DISCARDED_HEADER, HeaderValue::from_static("true"));
+                .header(WITH_DISCARDED_HEADER, HeaderValue::from_static("true"))
+                .header(WITH_PARTS_HEADER, HeaderValue::from_static("true"));
             let page: ProgressPage = self.client.transport().json(request).await?;
             state.progress.extend(page.progress);
             next = page.next;

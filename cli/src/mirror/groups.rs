@@ -27,7 +27,7 @@ pub(super) fn changes(
     ends: &Ends,
     wanted: &GroupState,
     current: &GroupState,
-) -> [Vec<StateChange>; 2] {
+) -> [Vec<StateChange>; 3] {
     // Progress never passes the records that the snapshot waited for.
     let within_ends = wanted.progress.iter().filter_map(|progress| {
         let end = ends.get(&(progress.topic.clone(), progress.partition))?;
@@ -39,7 +39,12 @@ pub(super) fn changes(
         units(current.progress.iter().cloned()),
     );
     set.extend(queue_changes(links, wanted, current));
-    [removed, set]
+
+    // The first part of a large queue replaces its state, and the others add to it.
+    let (later_parts, set) = set
+        .into_iter()
+        .partition(|change| matches!(&change.edit, StateEdit::SetProgress(it) if it.part > 0));
+    [removed, set, later_parts]
 }
 
 fn units(all: impl Iterator<Item = Progress>) -> Units {
@@ -54,7 +59,7 @@ fn units(all: impl Iterator<Item = Progress>) -> Units {
     }
 
     for entries in units.values_mut() {
-        entries.sort_by_key(|progress| progress.partition);
+        entries.sort_by_key(|progress| (progress.partition, progress.part));
     }
     units
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MirrorEdit {
-    /// Replaces the progress in a partition, or adds to the redriven dead letters.
+    /// Replaces the progress in a partition, or adds a later part or redriven dead letters.
     SetProgress(Progress),
     /// Removes the progress in a partition, or a queue's redriven dead letters in all partitions.
     RemoveProgress(Progress),

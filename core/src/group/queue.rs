@@ -1,34 +1,48 @@
 //! The work queue of one group in one partition. Workers take its records individually, as jobs.
 //!
-//! A record is *free* (not delivered yet), *open* (delivered but not finished) or *finished*. The
-//! coordinator's log stores which records are open or finished; see [`Changes`]. It does not store
-//! free records, or records that wait behind another record with the same key. These are
-//! rediscovered by scanning the partition from the first unfinished record.
+//! A record is undelivered, *open* (delivered but not finished) or *finished*. The coordinator's log
+//! stores which records are open or finished; see [`Changes`]. Undelivered records and all keys are
+//! rediscovered by scanning the partition between the finished ranges.
 
+mod backlog;
 mod changes;
+mod deliver;
+mod dense;
+mod errors;
 mod history;
 mod jobs;
 mod keys;
+mod ready;
 mod replayed;
 mod saved;
 mod scan;
+mod suspects;
+#[cfg(test)]
+mod tests;
 mod verdicts;
 
 use super::work::OpenRecords;
 use crate::Mono;
 use crate::ids::Offset;
 use crate::limits::WORK_OPEN_MAX;
+use backlog::{Backlog, Key};
 pub(super) use changes::Changes;
+pub(super) use deliver::{Handed, Terms};
+use dense::{DenseMap, DenseSet};
+use errors::{Errors, Message};
 use history::History;
 pub(super) use keys::KeyOrder;
-use keys::{Key, Keyed};
+pub(super) use ready::KeyRules;
+use ready::{Kind, Ready};
 use replayed::Wait;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+pub(super) use suspects::Holding;
+use suspects::Suspects;
 pub(super) use verdicts::Handling;
 
-/// A job that has been delivered and is not finished.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A job that has been delivered and is not finished. A queue can have millions, so each byte
+/// counts.
+#[derive(Debug)]
 struct Open {
     /// The delivery number of the job's latest delivery. Each time the coordinator delivers any
     /// job, it assigns a new, higher number.
@@ -36,7 +50,7 @@ struct Open {
     /// The number of attempts so far.
     attempt: u32,
     /// The hash of the record's key, once a scan has read it.
-    key: Option<u64>,
+    key: Key,
     /// Whether the job must be redelivered alone, with no other jobs in the response. Set when the
     /// job times out at a worker, because the job may have crashed that worker.
     alone: bool,
@@ -44,15 +58,17 @@ struct Open {
     /// delivery is then not counted as a redelivery after a failure.
     untried: bool,
     /// The acknowledgement timeout of the latest delivery, in milliseconds. The worker renews the
-    /// job based on the value that it received, so this never drops, even if the queue's setting
-    /// does.
-    granted_ms: u64,
+    /// job based on the value that it received, so this does not drop with the queue's setting.
+    granted_ms: u32,
+    /// Whether the worker chose `granted_ms`, which then does not rise with that setting either.
+    has_own_timeout: bool,
     /// Whether the job was cancelled while in flight. It stays open until its worker reports or
     /// times out, because the next job with its key must not run beside it (W2).
     is_cancelled: bool,
     /// The reason for the last failure.
-    error: Option<Arc<str>>,
+    error: Option<Message>,
     state: State,
+    until: Mono,
 }
 
 impl Open {
@@ -60,70 +76,64 @@ impl Open {
         Self {
             delivery,
             attempt,
-            key: None,
+            key: Key::NONE,
             alone: false,
             untried: false,
             granted_ms: 0,
+            has_own_timeout: false,
             is_cancelled: false,
             error: None,
             state,
+            until: 0,
         }
+    }
+
+    fn error(&self) -> Option<&str> {
+        self.error.as_deref().map(String::as_str)
+    }
+
+    fn grant(&mut self, timeout_ms: u64, is_own: bool) {
+        self.granted_ms = u32::try_from(timeout_ms).unwrap_or(u32::MAX);
+        self.has_own_timeout = is_own;
+    }
+
+    /// Returns the timeout that starts with a renewal or a failover, and notes it as granted.
+    fn grant_again(&mut self, ack_wait_ms: u64) -> u64 {
+        if !self.has_own_timeout {
+            self.grant(ack_wait_ms.max(self.granted_ms.into()), false);
+        }
+        self.granted_ms.into()
     }
 
     /// Returns whether a worker may still be running the job, and so may renew it.
     fn may_be_running(&self) -> bool {
         match self.state {
-            State::Out { .. } => true,
-            State::Waiting { .. } => self.alone && !self.untried,
+            State::Out => true,
+            State::Waiting => self.alone && !self.untried,
             State::Dying { .. } => false,
         }
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     /// In flight. The worker must acknowledge or renew the job by `until`.
-    Out { until: Mono },
+    Out,
     /// Waiting to be redelivered at or after `until`.
-    Waiting { until: Mono },
+    Waiting,
     /// The job has failed permanently and is waiting to be copied to the dead-letter topic. If that
     /// write failed, it is retried at `until`.
-    Dying { by_worker: bool, until: Mono },
+    Dying { by_worker: bool },
 }
 
 impl State {
-    fn is_out(&self) -> bool {
-        matches!(self, Self::Out { .. })
+    fn is_out(self) -> bool {
+        self == Self::Out
     }
 
-    fn until(&self) -> Mono {
-        match self {
-            Self::Out { until } | Self::Waiting { until } | Self::Dying { until, .. } => *until,
-        }
+    fn is_dying(self) -> bool {
+        matches!(self, Self::Dying { .. })
     }
-}
-
-/// A job that is being delivered to a worker.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Handed {
-    pub(super) offset: Offset,
-    pub(super) delivery: u64,
-    pub(super) attempt: u32,
-}
-
-/// The parameters for delivering jobs to one worker. The queues of all partitions of the topic
-/// share them.
-#[derive(Debug)]
-pub(super) struct Terms<'a> {
-    pub(super) now: Mono,
-    pub(super) ack_wait_ms: u64,
-    /// The last delivery number that the coordinator has assigned. Each delivery of a job gets a
-    /// new, higher number.
-    pub(super) deliveries: &'a mut u64,
-    /// The record timestamp up to which all of the topic's partitions have been scanned, in
-    /// milliseconds since the Unix epoch. Newer keyed records are not delivered yet, because an
-    /// older record with the same key may still be unscanned. See [`Queue::horizon_ms`].
-    pub(super) horizon_ms: Option<u64>,
 }
 
 /// The state of one partition's jobs for one group.
@@ -132,13 +142,19 @@ pub(super) struct Queue {
     /// All records before this offset are finished.
     floor: Offset,
     /// The finished ranges above `floor`, as a map from start to exclusive end.
-    done: BTreeMap<Offset, Offset>,
-    open: BTreeMap<Offset, Open>,
-    /// The number of unfinished jobs that workers currently hold.
-    in_flight: usize,
-    /// The error message of the most recent job failure. Jobs that fail with the same message share
-    /// this allocation.
-    newest_error: Option<Arc<str>>,
+    done: DenseMap<Offset, Offset>,
+    /// The number of offsets in `done`.
+    done_count: u64,
+    open: DenseMap<Offset, Open>,
+    /// The open jobs that workers currently hold.
+    out: BTreeSet<Offset>,
+    suspects: Suspects,
+    /// The number of open jobs that are being dead-lettered.
+    dying_count: usize,
+    /// Whether the coordinator has the memory for more than `WORK_OPEN_MAX` open jobs and
+    /// `WORK_HELD_MAX` undelivered records.
+    pub(super) may_grow: bool,
+    errors: Errors,
     /// The offsets of the jobs whose latest error message has not been written to the coordinator's
     /// log yet.
     new_errors: BTreeSet<Offset>,
@@ -171,18 +187,16 @@ pub(super) struct Queue {
     probe: (Mono, Offset),
     /// The last `floor` that was probed for a gap.
     probed_floor: Option<Offset>,
-    free: BTreeMap<Offset, Option<Keyed>>,
-    keys: BTreeMap<u64, Key>,
+    backlog: Backlog,
+    ready: Ready,
+    /// In an ordered queue, the number of open jobs for each key that has any. It exceeds one only
+    /// if they were delivered before ordering was enabled.
+    open_keys: DenseMap<Key, u32>,
     /// The hashes of the record keys whose next deliverable record may have changed since
     /// [`KeyOrder::settle`] last ran.
-    touched: Vec<u64>,
-    held: usize,
-    /// The deadlines of open (delivered but unfinished) jobs.
-    times: BTreeSet<(Mono, Offset)>,
-    /// The open jobs that are due for redelivery. Jobs that must be delivered without other jobs
-    /// are in `alone` instead.
-    again: BTreeSet<Offset>,
-    alone: BTreeSet<Offset>,
+    touched: Vec<Key>,
+    /// The deadlines of the open jobs that are not ready.
+    times: DenseSet<(Mono, Offset)>,
     retries_next: bool,
     lone_next: bool,
     /// The permanently failed jobs for which the write to the dead-letter topic has not been
@@ -243,12 +257,17 @@ impl Queue {
 
     /// Returns whether the queue knows of records that have not been delivered yet.
     pub(super) fn has_more(&self) -> bool {
-        self.held > 0 || !self.free.is_empty()
+        self.backlog.len() > 0
     }
 
     /// Returns whether a job is ready for its first delivery, or is due for redelivery.
     pub(super) fn has_ready(&self) -> bool {
-        !self.free.is_empty() || !self.again.is_empty() || !self.alone.is_empty()
+        Kind::ALL.into_iter().any(|kind| self.ready.has(kind))
+    }
+
+    /// Returns whether a job is ready for its first delivery.
+    pub(super) fn has_new(&self) -> bool {
+        self.ready.has(Kind::New)
     }
 
     /// Returns whether any job is open (delivered but not finished).
@@ -258,189 +277,102 @@ impl Queue {
 
     /// Returns whether any job is in flight.
     pub(super) fn is_out(&self) -> bool {
-        self.in_flight > 0
+        !self.out.is_empty()
     }
 
     /// Returns whether a job before `offset` is in flight.
     pub(super) fn is_out_before(&self, offset: Offset) -> bool {
-        self.open
-            .range(..offset)
-            .any(|(_, open)| open.state.is_out())
+        self.out.first().is_some_and(|first| *first < offset)
     }
 
     /// Returns the number of jobs in flight.
     pub(super) fn in_flight(&self) -> usize {
-        self.in_flight
+        self.out.len()
     }
 
-    /// Returns a measure of the queue's memory use: the number of records and ranges that it
-    /// tracks.
-    pub(super) fn weight(&self) -> usize {
-        self.open.len() + self.done.len() + self.held + self.free.len() + self.copies.len()
+    /// Returns the approximate size of the queue in memory.
+    pub(super) fn bytes(&self) -> usize {
+        let jobs = self.open.bytes() + self.times.bytes() + self.errors.bytes();
+        let keys = self.backlog.bytes() + self.ready.bytes() + self.open_keys.bytes();
+        let copies = self.copies.len() * size_of::<(Offset, Offset, Wait)>();
+        jobs + keys + copies + self.done.bytes()
     }
 
     /// Returns the number of jobs in each state, and the counts of redelivered, dead-lettered,
     /// expired and skipped records.
     pub(super) fn counts(&self, partition: u32) -> OpenRecords {
-        let finished = self.floor + self.finished_ahead();
-        let finished_end = self.done.last_key_value().map_or(0, |(_, end)| *end);
-        let mut counts = OpenRecords {
+        OpenRecords {
             partition,
-            finished,
-            finished_end,
+            out: self.out.len() as u64,
+            waiting: self.waiting() as u64,
+            dying: self.dying_count as u64,
+            finished: self.floor + self.done_count,
+            finished_end: self.done.last().map_or(0, |(_, end)| *end),
             ..self.counted
-        };
-        for open in self.open.values() {
-            match open.state {
-                State::Out { .. } => counts.out += 1,
-                State::Waiting { .. } => counts.waiting += 1,
-                State::Dying { .. } => counts.dying += 1,
-            }
         }
-        counts
+    }
+
+    fn waiting(&self) -> usize {
+        self.open.len() - self.out.len() - self.dying_count
     }
 
     /// Returns whether failed jobs are waiting to be redelivered.
     pub(super) fn has_retries(&self) -> bool {
-        self.open
-            .values()
-            .any(|open| matches!(open.state, State::Waiting { .. }))
+        self.waiting() > 0
     }
 
-    /// Returns the number of finished records after the first unfinished record.
-    fn finished_ahead(&self) -> u64 {
-        self.done.iter().map(|(from, end)| end - from).sum()
+    /// Returns whether so many jobs are in flight or being dead-lettered that none is delivered.
+    pub(super) fn is_busy(&self) -> bool {
+        self.out.len() + self.dying_count >= WORK_OPEN_MAX
     }
 
-    /// Returns whether the queue has reached its limit of open (delivered but unfinished) jobs.
+    /// Returns whether the queue opens no more jobs.
     pub(super) fn is_full(&self) -> bool {
-        self.open.len() >= WORK_OPEN_MAX
+        self.is_busy() || (!self.may_grow && self.open.len() >= WORK_OPEN_MAX)
     }
 
-    /// Returns whether any record is held back until an earlier record with the same key is
-    /// finished.
-    pub(super) fn holds_back(&self) -> bool {
-        self.held > 0
-    }
-
-    /// Takes a job that timed out at a worker and must therefore be delivered alone. If ordinary
-    /// jobs are also available, only every second call returns a job, so that the ordinary jobs are
-    /// not starved.
-    pub(super) fn take_alone(&mut self, terms: &mut Terms<'_>) -> Option<Handed> {
-        let offset = self.alone.first().copied()?;
-        self.lone_next = !self.lone_next;
-        let others = !self.again.is_empty() || self.next_new(terms).is_some();
-        (self.lone_next || !others).then(|| self.hand_out(offset, terms))
-    }
-
-    /// Takes up to `jobs_max` jobs, alternating between retries and new jobs. Skips the jobs that
-    /// must be delivered without other jobs.
-    pub(super) fn take(&mut self, jobs_max: usize, terms: &mut Terms<'_>) -> Vec<Handed> {
-        let mut taken = Vec::new();
-        while taken.len() < jobs_max {
-            let new = self.next_new(terms);
-            let failed = self.again.first().copied();
-            let chosen = if self.retries_next {
-                failed.or(new)
-            } else {
-                new.or(failed)
-            };
-            let Some(offset) = chosen else { break };
-
-            self.retries_next = !self.retries_next;
-            taken.push(self.hand_out(offset, terms));
-        }
-        taken
-    }
-
-    fn next_new(&self, terms: &Terms<'_>) -> Option<Offset> {
-        let (offset, keyed) = self.free.first_key_value()?;
-        let is_due = keyed.is_none_or(|keyed| Some(keyed.published_ms) <= terms.horizon_ms);
-        (is_due && !self.is_full()).then_some(*offset)
-    }
-
-    /// Reserves a job for a worker under a new delivery number.
-    fn hand_out(&mut self, offset: Offset, terms: &mut Terms<'_>) -> Handed {
-        debug_assert!(
-            self.free.contains_key(&offset) != self.open.contains_key(&offset),
-            "a deliverable job is either free or open"
-        );
-        debug_assert!(
-            !self.free.contains_key(&offset) || !self.is_finished(offset),
-            "W1: a finished record is not delivered as a new job"
-        );
-        debug_assert!(
-            self.open.contains_key(&offset) || !self.is_full(),
-            "a full queue opens no more jobs"
-        );
-
-        let delivery = self.deliveries.max(*terms.deliveries) + 1;
-        self.deliveries = delivery;
-        *terms.deliveries = delivery;
-        self.first_delivery.get_or_insert(delivery);
-
-        // On a job's first delivery, insert it as if it were waiting for redelivery, but mark it
-        // `untried`. The code below can then treat first deliveries and redeliveries alike.
-        let key = self.take_free(offset);
-        let open = self.open.entry(offset).or_insert_with(|| Open {
-            key,
-            untried: true,
-            ..Open::new(delivery, 0, State::Waiting { until: terms.now })
-        });
-
-        debug_assert!(
-            matches!(open.state, State::Waiting { .. }),
-            "a job is not delivered while it is in flight or being dead-lettered"
-        );
-        debug_assert!(!open.is_cancelled, "a cancelled job is not delivered again");
-        let is_redelivery = !std::mem::take(&mut open.untried);
-        if is_redelivery && open.alone {
-            self.counted.silent += 1;
-        } else if is_redelivery {
-            self.counted.failed += 1;
-        }
-
-        open.delivery = delivery;
-        open.attempt += 1;
-        open.granted_ms = terms.ack_wait_ms;
-        let attempt = open.attempt;
-
-        let until = terms.now + terms.ack_wait_ms;
-        self.set(offset, State::Out { until });
-        Handed {
-            offset,
-            delivery,
-            attempt,
-        }
-    }
-
-    /// Changes the state of an open (delivered but unfinished) job.
-    fn set(&mut self, offset: Offset, state: State) {
+    /// Changes the state of an open job.
+    fn set(&mut self, offset: Offset, state: State, until: Mono) {
+        self.unlist(offset);
         let Some(open) = self.open.get_mut(&offset) else {
             return;
         };
-
-        self.again.remove(&offset);
-        self.alone.remove(&offset);
-        self.times.remove(&(open.state.until(), offset));
-        self.times.insert((state.until(), offset));
-        self.in_flight =
-            self.in_flight + usize::from(state.is_out()) - usize::from(open.state.is_out());
         open.state = state;
+        open.until = until;
+
+        self.times.insert((until, offset), ());
+        self.dying_count += usize::from(state.is_dying());
+        if state.is_out() {
+            self.out.insert(offset);
+            self.ready.add_in_flight(open.key, 1);
+        } else {
+            self.suspects.remove(offset);
+        }
         self.changed.insert(offset);
         self.assert_invariants();
     }
 
+    /// Removes an open job from the counts and indexes of its state.
+    fn unlist(&mut self, offset: Offset) {
+        let Some(open) = self.open.get(&offset) else {
+            return;
+        };
+        self.ready.remove(offset);
+        self.times.remove(&(open.until, offset));
+        self.dying_count -= usize::from(open.state.is_dying());
+        if self.out.remove(&offset) {
+            self.ready.add_in_flight(open.key, -1);
+        }
+    }
+
     /// Finishes an open job, and unblocks the next record with the same key.
     fn close(&mut self, offset: Offset) {
+        self.unlist(offset);
         let Some(open) = self.open.remove(&offset) else {
             return;
         };
-
-        self.again.remove(&offset);
-        self.alone.remove(&offset);
-        self.times.remove(&(open.state.until(), offset));
-        self.in_flight -= usize::from(open.state.is_out());
+        self.suspects.remove(offset);
+        self.errors.release(open.error);
 
         self.finish(offset, offset + 1);
         self.skip_copies(offset);
@@ -452,27 +384,31 @@ impl Queue {
 
     /// Checks in constant time that the counters and indexes agree with the jobs.
     fn assert_invariants(&self) {
+        let due = [Kind::Again, Kind::Alone, Kind::Isolated].map(|kind| self.ready.count(kind));
+        let due: usize = due.into_iter().sum();
+        debug_assert!(due <= self.waiting(), "only waiting jobs are due");
         debug_assert!(
-            self.in_flight + self.again.len() + self.alone.len() <= self.open.len(),
-            "jobs that are in flight or due are open, and none is both"
-        );
-        debug_assert!(
-            self.times.len() + self.again.len() + self.alone.len() <= self.open.len(),
+            self.times.len() + due <= self.open.len(),
             "only open jobs have a timer or are due, and none does both"
         );
         debug_assert!(
-            self.in_flight <= self.times.len(),
+            self.out.len() <= self.times.len(),
             "every job in flight has a deadline"
         );
         debug_assert!(
-            self.held == 0 || !self.keys.is_empty(),
-            "W2: records are held back only behind a key"
+            self.open_keys.len() <= self.open.len(),
+            "W2: only open jobs hold back a key"
         );
     }
 
     fn is_finished(&self, offset: Offset) -> bool {
-        let run = self.done.range(..=offset).next_back();
-        offset < self.floor || run.is_some_and(|(_, end)| offset < *end)
+        self.next_unfinished(offset) > offset
+    }
+
+    /// Returns the first unfinished offset at or after `from`.
+    fn next_unfinished(&self, from: Offset) -> Offset {
+        let run = self.done.range(..=from).next_back();
+        run.map_or(self.floor, |(_, end)| *end).max(from)
     }
 
     fn finish(&mut self, from: Offset, end: Offset) {
@@ -502,13 +438,9 @@ impl Queue {
             }
             from = *start;
         }
-        while let Some((start, last)) = self
-            .done
-            .range(from..=end)
-            .next()
-            .map(|(start, last)| (*start, *last))
-        {
+        while let Some((&start, &last)) = self.done.first_in(from..=end) {
             self.done.remove(&start);
+            self.done_count -= last - start;
             end = end.max(last);
         }
 
@@ -516,12 +448,12 @@ impl Queue {
             self.floor = end;
         } else {
             self.done.insert(from, end);
+            self.done_count += end - from;
         }
         debug_assert!(
             self.done
-                .keys()
-                .next()
-                .is_none_or(|first| *first > self.floor),
+                .first()
+                .is_none_or(|(first, _)| *first > self.floor),
             "the floor is the first unfinished offset"
         );
         true

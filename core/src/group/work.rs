@@ -112,9 +112,16 @@ pub struct Verdicts {
     /// The delay for `retry`, in milliseconds. It replaces the exponential backoff.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delay_ms: Option<u64>,
+    /// Whether the jobs in `retry` failed because their worker vanished. Coordinators of 0.4.0
+    /// ignore it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub may_have_crashed: bool,
     /// The delay for `snooze`, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snooze_ms: Option<u64>,
+    /// The new timeout for `renew`, in milliseconds. Requires `Feature::DeliveryTimeouts`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ack_wait_ms: Option<u64>,
 }
 
 impl Verdicts {
@@ -151,12 +158,19 @@ pub struct WorkRequest {
 }
 
 /// A request for jobs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Take {
     /// The maximum number of jobs to deliver.
     pub records_max: u32,
     /// How long to wait for the first job, in milliseconds.
     pub wait_ms: u64,
+    /// The timeout of these deliveries, in milliseconds, instead of the queue's. Requires
+    /// `Feature::DeliveryTimeouts`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ack_wait_ms: Option<u64>,
+    /// The hash of the worker's name. Coordinators of 0.4.0 ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub worker: Option<u64>,
 }
 
 /// A coordinator's response to a worker.
@@ -271,6 +285,9 @@ pub struct Peek {
     pub place: TopicPartition,
     /// The first offset to scan.
     pub from: Offset,
+    /// The offset at which the scan may stop. Leaders of 0.4.0 read on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until: Option<Offset>,
     /// How long to wait for a record, in milliseconds.
     pub wait_ms: u64,
     pub group: GroupId,

@@ -42,14 +42,23 @@ pub struct Fetched {
     pub contents: Vec<Record>,
 }
 
+/// Each connection stands for another consumer.
+///
+/// # Errors
+/// Fails if the socket has no address.
+pub fn member_of(kafka: &Connection) -> anyhow::Result<String> {
+    Ok(kafka.stream.local_addr()?.to_string())
+}
+
 impl ShareFetch<'_> {
     /// Sends only the acknowledgements, in a `ShareAcknowledge` request.
     ///
     /// # Errors
     /// Fails without a valid response.
     pub async fn acknowledge(self, kafka: &mut Connection) -> anyhow::Result<Fetched> {
+        let member = member_of(kafka)?;
         let response = kafka.call_any(Api::ShareAcknowledge, 1, |to| {
-            to.string(self.group).string("member").i32(self.epoch);
+            to.string(self.group).string(&member).i32(self.epoch);
             write_partition(to, self.partition, self.acks);
             to.tags()
         });
@@ -73,8 +82,9 @@ impl ShareFetch<'_> {
     /// # Errors
     /// Fails without a valid response, or unless it has exactly the acquired records.
     pub async fn send(self, kafka: &mut Connection) -> anyhow::Result<Fetched> {
+        let member = member_of(kafka)?;
         let response = kafka.call_any(Api::ShareFetch, 2, |to| {
-            to.string(self.group).string("member").i32(self.epoch);
+            to.string(self.group).string(&member).i32(self.epoch);
             to.i32(100).i32(1).i32(1 << 20);
             to.i32(self.records_max).i32(self.records_max).i8(1).i8(0);
             write_partition(to, self.partition, self.acks);

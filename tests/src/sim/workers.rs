@@ -123,6 +123,7 @@ impl World {
             let take = Take {
                 records_max: 1 + u32::try_from(self.rng.below(4)).unwrap_or_default(),
                 wait_ms: 1_000,
+                ..Take::default()
             };
             let asked = Asked::Take(self.workers.ended());
             return self.tell_coordinator(ticket, asked, Verdicts::default(), Some(take));

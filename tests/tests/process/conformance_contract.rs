@@ -1071,7 +1071,7 @@ impl World {
                 set,
                 "VALIDATION_FAILED",
                 &format!("/groups/{idle}"),
-                json!({"topic": single, "max_attempts": 0}),
+                json!({"topic": single, "max_attempts": 1_001}),
             ),
         ]
     }

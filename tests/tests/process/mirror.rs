@@ -4,6 +4,7 @@ mod access;
 mod backups;
 mod copying;
 mod export;
+mod large_queues;
 mod partial_faults;
 mod promotion;
 mod promotion_kills;

@@ -3,6 +3,7 @@
 mod answers;
 mod changes;
 mod control;
+mod fairness;
 mod selectors;
 mod settings;
 

@@ -33,9 +33,9 @@ impl Blocked {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub enum BlockedBy {
-    /// A partition has 10,000 jobs that are delivered but not finished.
+    /// A partition has 10,000 jobs in flight or being dead-lettered, or no memory for more waiting jobs.
     OpenJobs,
-    /// A partition has 100,000 records that wait for an earlier record with the same key.
+    /// A partition has no memory for more records that wait for an earlier record with the same key.
     BlockedRecords,
     /// A partition cannot be read.
     PartitionUnreachable,

@@ -24,7 +24,7 @@ pub struct TakeBody {
     /// The group whose workers share the records.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub group_id: GroupId,
-    /// The worker's name, which the broker logs at level `debug`.
+    /// The worker's name. A named worker holds only one record at a time that has timed out repeatedly, in case that record crashes it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub consumer_id: Option<ConsumerId>,
@@ -34,6 +34,9 @@ pub struct TakeBody {
     /// How long to wait for a record, in ms; default 15000, at most 60000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u64>,
+    /// The visibility timeout of the delivered records and of those in `renew`, instead of the queue's: 1000 to 43200000 ms.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ack_wait_ms: Option<u64>,
     /// As in `POST /ack`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub done: Vec<String>,
@@ -75,6 +78,7 @@ impl TakeBody {
             consumer_id: None,
             max_records: None,
             timeout_ms: None,
+            ack_wait_ms: outcomes.ack_wait_ms,
             done: outcomes.done,
             retry: outcomes.retry,
             dead: outcomes.dead,
@@ -95,6 +99,7 @@ impl TakeBody {
             done: take(&mut self.done),
             retry: take(&mut self.retry),
             dead: take(&mut self.dead),
+            ack_wait_ms: self.ack_wait_ms.filter(|_| !self.renew.is_empty()),
             renew: take(&mut self.renew),
             back: take(&mut self.back),
             reason: self.reason.take(),
@@ -128,6 +133,9 @@ pub struct AckBody {
     /// Receipts of records that are still being processed. Their visibility timeout restarts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub renew: Vec<String>,
+    /// The visibility timeout of the records in `renew` from now on, 1000 to 43200000 ms. Default: their current one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ack_wait_ms: Option<u64>,
     /// Receipts of records to release for immediate redelivery, without counting an attempt.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub back: Vec<String>,
@@ -155,6 +163,7 @@ impl AckBody {
             retry: Vec::new(),
             dead: Vec::new(),
             renew: Vec::new(),
+            ack_wait_ms: None,
             back: Vec::new(),
             reason: None,
             delay_ms: None,

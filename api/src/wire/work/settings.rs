@@ -23,7 +23,7 @@ pub struct WorkSettings {
     /// With names and patterns: only store the settings, for topics on which the group has none yet. Those topics start at their beginning.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub defaults_only: bool,
-    /// A record is dead-lettered after this many failed attempts, 1 to 1000; default 10.
+    /// A record is dead-lettered after this many failed attempts, at most 1000; 0 means no limit; default 10.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_attempts: Option<u32>,
     /// A record is redelivered unless it is acknowledged or renewed within this time: 1000 to 43200000 ms; default 30000.
@@ -42,6 +42,12 @@ pub struct WorkSettings {
     /// Whether records with the same key are processed one at a time, in order; default true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ordered: Option<bool>,
+    /// Whether keys take turns, so that one key's backlog does not delay the others; default false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fair: Option<bool>,
+    /// Without `ordered`: the most records of one key and partition that may be in flight; default 0, which means no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_in_flight_per_key: Option<u32>,
     /// Only records that match all conditions are delivered; the others count as acknowledged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filter: Option<Vec<Condition>>,
@@ -83,6 +89,8 @@ pub struct WorkSettings {
 
 /// The feature level of work queues. Every broker that has them knows the settings of this level.
 const FIRST_LEVEL: u16 = 7;
+/// Below this level, a broker may read a `max_attempts` of 0 as a single attempt.
+const UNLIMITED_ATTEMPTS_LEVEL: u16 = 10;
 
 /// Derives what is the same for all plain settings, which have one name and type in [`WorkSettings`]
 /// and [`WorkStatus`]. Their defaults are those of [`WorkStatus::idle`].
@@ -121,6 +129,9 @@ macro_rules! plain_settings {
                 $(if self.$name.is_some_and(|it| it != default.$name) {
                     levels.push((stringify!($name), $level));
                 })*
+                if self.max_attempts == Some(0) {
+                    levels.push(("max_attempts=0", UNLIMITED_ATTEMPTS_LEVEL));
+                }
                 levels
             }
 
@@ -138,7 +149,7 @@ macro_rules! plain_settings {
 }
 
 plain_settings! {
-    max_attempts: level 7, 1..=limits::WORK_ATTEMPTS_MAX.into();
+    max_attempts: level 7, 0..=limits::WORK_ATTEMPTS_MAX.into();
     ack_wait_ms: level 7, limits::WORK_ACK_WAIT_MS.0..=limits::WORK_ACK_WAIT_MS.1;
     ordered: level 7;
     dead_letters: level 8;
@@ -150,6 +161,8 @@ plain_settings! {
     backoff_jitter_percent: level 9, 0..=100;
     rate_limit: level 9, 0..=limits::WORK_RATE_LIMIT_MAX.into();
     rate_period_ms: level 9, 1..=limits::WORK_RATE_PERIOD_MS_MAX;
+    fair: level 10;
+    max_in_flight_per_key: level 10;
 }
 
 impl WorkSettings {
@@ -205,7 +218,7 @@ impl SelectorStatus {
 pub struct WorkStatus {
     /// The topic.
     pub topic: String,
-    /// A record is dead-lettered after this many failed attempts.
+    /// A record is dead-lettered after this many failed attempts; 0 means no limit.
     pub max_attempts: u32,
     /// A record is redelivered unless it is acknowledged or renewed within this time, in ms.
     pub ack_wait_ms: u64,
@@ -223,6 +236,12 @@ pub struct WorkStatus {
     pub dead_letter_error: Option<String>,
     /// Whether records with the same key are processed one at a time, in order.
     pub ordered: bool,
+    /// Whether keys take turns.
+    #[serde(default)]
+    pub fair: bool,
+    /// The most records of one key and partition that may be in flight; 0 means no limit.
+    #[serde(default)]
+    pub max_in_flight_per_key: u32,
     /// Which records are delivered.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub filter: Vec<Condition>,
@@ -305,6 +324,8 @@ impl WorkStatus {
             max_attempts: WORK_ATTEMPTS_DEFAULT,
             ack_wait_ms: WORK_ACK_WAIT_MS_DEFAULT,
             ordered: true,
+            fair: false,
+            max_in_flight_per_key: 0,
             filter: Vec::new(),
             from: BeginAt::Earliest,
             dead_letters: DeadLetterMode::Own,

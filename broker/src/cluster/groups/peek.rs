@@ -96,8 +96,10 @@ pub(crate) async fn found_here(
             let _turn = tokio::time::timeout_at(until + GRACE / 2, store.background_turn())
                 .await
                 .ok()?;
+            let stop = peek.until.filter(|it| (from + 1..end).contains(it));
+            let wanted = from..stop.unwrap_or(end);
             let batches = store
-                .read_visible(peek.place, &seen, from..end, WORK_PEEK_BYTES)
+                .read_visible(peek.place, &seen, wanted.clone(), WORK_PEEK_BYTES)
                 .await
                 .ok()?;
 
@@ -112,13 +114,14 @@ pub(crate) async fn found_here(
 
             let mut found = Found {
                 log_start: current.log_start,
-                ..scan(&batches, from..end, peek, &topic)
+                end,
+                ..scan(&batches, wanted, peek, &topic)
             };
             // If the scan has passed the last visible record, advance to the last stable offset.
             // The offsets in between hold only transaction markers and aborted records.
             if !found.more || batches.is_empty() {
-                found.next = last_stable;
-                found.more = false;
+                found.next = stop.unwrap_or(last_stable);
+                found.more = stop.is_some();
             }
             return Some(found);
         }
@@ -154,7 +157,6 @@ pub(crate) async fn found_here(
 fn scan(batches: &[Batch], offsets: Range<Offset>, peek: &Peek, topic: &TopicName) -> Found {
     let mut found = Found {
         next: offsets.start,
-        end: offsets.end,
         ..Found::default()
     };
 

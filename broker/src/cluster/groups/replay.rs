@@ -48,7 +48,7 @@ pub(super) async fn load(
         leader_epoch: Some(leader_epoch),
     };
     let mut end = 0;
-    for batch in batches_of(&[barrier()]) {
+    for batch in batches_of(vec![barrier()]) {
         end = replicas
             .append(partition, batch, Acks::All, only_if, ONE_TRY)
             .await

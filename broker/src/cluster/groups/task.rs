@@ -6,7 +6,7 @@ use super::replay::load;
 use super::topic::{batches_of, groups_topic, led_by};
 use super::{Answer, GroupsHandle, ONE_TRY, Pools, ToGroups, refuse};
 use crate::cluster::DependencyEnded;
-use crate::cluster::control::ControlHandle;
+use crate::cluster::control::{ControlHandle, ToControl};
 use crate::cluster::replicas::{OnlyIf, ReplicasHandle};
 use crate::cluster::watermarks::Ends;
 use crate::cooldown::Cooldown;
@@ -15,8 +15,9 @@ use crate::store::Store;
 use futures::future::OptionFuture;
 use pubsub_core::Mono;
 use pubsub_core::access::quoted;
-use pubsub_core::control::Ticket;
 use pubsub_core::control::image::Image;
+use pubsub_core::control::{self, Ticket};
+use pubsub_core::feature::Feature;
 use pubsub_core::group::coordinator::{Action, Groups, Input};
 use pubsub_core::group::records::Record;
 use pubsub_core::group::transactions::{Durations, Ending};
@@ -105,6 +106,8 @@ pub(crate) struct GroupsTask {
     census: GroupCensus,
     /// The tenants whose quota on groups was recently logged as reached.
     warned: Cooldown,
+    /// Whether the feature level for large queues was requested. The control task remembers that.
+    has_requested_level: bool,
     rules: Rules,
 }
 
@@ -160,6 +163,7 @@ pub(crate) fn task(
         census: GroupCensus::default(),
         rules: Rules::default(),
         warned: Cooldown::for_log(),
+        has_requested_level: false,
     };
     (
         task,
@@ -203,7 +207,22 @@ impl GroupsTask {
         }
     }
 
+    fn share_memory(&mut self) {
+        let ready = self.coordinated.values_mut().filter_map(|held| match held {
+            Coordinated::Ready { groups, .. } => Some(&mut **groups),
+            Coordinated::Loading { .. } => None,
+        });
+        Groups::share_memory(&mut ready.collect::<Vec<_>>());
+
+        if !self.has_requested_level && self.ready().any(|(_, it)| it.awaits_large_queues()) {
+            let level = Feature::LargeQueues.level();
+            let need = ToControl::Input(control::Input::Need { level });
+            self.has_requested_level = self.peeks.control.inbox.try_send(need).is_ok();
+        }
+    }
+
     fn tick(&mut self) {
+        self.share_memory();
         let timed = self
             .ready()
             .filter(|(_, groups)| groups.is_timed())
@@ -344,8 +363,10 @@ impl GroupsTask {
 
         let mut pools = Pools::new();
         for (pool, used, limit) in all.chain(idle) {
-            let (highest, _) = pools.entry(pool).or_insert((0, limit));
-            *highest = used.max(*highest);
+            let fullest = pools.entry(pool).or_insert((used, limit));
+            if used * fullest.1 > fullest.0 * limit {
+                *fullest = (used, limit);
+            }
         }
         pools
     }
@@ -535,7 +556,7 @@ impl GroupsTask {
             match action {
                 Action::Reply { .. } => self.answer(action),
                 Action::Append { records, snapshot } => {
-                    self.append(partition, leader_epoch, &records, &snapshot);
+                    self.append(partition, leader_epoch, records, snapshot);
                 }
                 Action::Trim { to } => self.trim(partition, leader_epoch, to),
                 Action::Confirm => self.confirm(partition, leader_epoch),
@@ -567,6 +588,7 @@ impl GroupsTask {
         };
         let topics: BTreeSet<TopicId> = image.tombstones.keys().copied().collect();
         self.step(partition, Input::Metadata(image));
+        self.share_memory();
         if !topics.is_empty() {
             self.step(partition, Input::Deleted { topics });
         }
@@ -590,8 +612,8 @@ impl GroupsTask {
         &self,
         partition: u32,
         leader_epoch: LeaderEpoch,
-        records: &[Record],
-        snapshot: &[Record],
+        records: Vec<Record>,
+        snapshot: Vec<Record>,
     ) {
         let records = batches_of(records);
         let snapshot = batches_of(snapshot);

@@ -54,8 +54,9 @@ pub(super) fn leader_epochs(image: &Image) -> BTreeMap<TopicPartition, LeaderEpo
         .collect()
 }
 
-/// Puts records into as few batches as their number and size allow.
-pub(super) fn batches_of(records: &[Record]) -> Vec<Batch> {
+/// Puts records into as few batches as their number and size allow. Each is freed once it is
+/// copied, because a snapshot can be large.
+pub(super) fn batches_of(records: Vec<Record>) -> Vec<Batch> {
     let mut batches = Vec::new();
     let mut batch = BatchBuilder::new();
     let mut count = 0;
@@ -78,7 +79,7 @@ pub(super) fn batches_of(records: &[Record]) -> Vec<Batch> {
             count = 0;
             bytes = 0;
         }
-        batch.push(Some(key), b"", kind, value);
+        batch.push(Some(&key), b"", kind, value);
         count += 1;
         bytes += key.len() + value.len();
     }

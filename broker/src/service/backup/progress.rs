@@ -158,6 +158,7 @@ pub(crate) async fn import(
     if !progress.selectors.is_empty() {
         allow_selectors(service).await?;
     }
+    allow_part(service, &progress).await?;
     let partition = topic.partition(progress.partition)?;
     let fits = |end: u64| progress.clone().before(end) == progress;
     let end = end_of(service, &topic, partition, fits).await?;
@@ -185,6 +186,19 @@ pub(crate) async fn import(
         .and_then(|imported| imported.map_err(|TooManyRanges| too_many_ranges()));
     cx.audit("group.import", &resource, imported.as_ref().err());
     imported
+}
+
+/// Checks that every broker that can be the coordinator can parse the entry.
+pub(in crate::service) async fn allow_part(
+    service: &Service,
+    progress: &Progress,
+) -> ServiceResult<()> {
+    if progress.part == 0 {
+        return Ok(());
+    }
+    service
+        .require_level(Feature::LargeQueues, "the state of a large queue")
+        .await
 }
 
 impl Operation for ExportProgress {

@@ -2,6 +2,7 @@
 
 use super::{COMMIT_WAIT, ITEMS_AT_ONCE, admit_change, invalid};
 use crate::service::Service;
+use crate::service::backup::progress::allow_part;
 use crate::service::context::Context;
 use crate::service::delayed::discard_delayed;
 use crate::service::error::ServiceResult;
@@ -53,19 +54,24 @@ async fn apply_one(service: &Service, cx: &Context, change: StateChange) -> Serv
                 .check()
                 .map_err(|error| invalid(error.to_string()))?;
             topic.partition(progress.partition)?;
+            allow_part(service, &progress).await?;
             (progress.reader(), MirrorEdit::SetProgress(*progress))
         }
         StateEdit::RemoveProgress(progress) => {
             (progress.reader(), MirrorEdit::RemoveProgress(*progress))
         }
         StateEdit::SetQueue(group, settings) => {
-            let change = settings.as_deref().map(settings_change).transpose()?;
+            let change = match settings {
+                Some(saved) => Some(settings_change(service, &saved).await?),
+                None => None,
+            };
             (Reader::Group(group), MirrorEdit::SetQueue(change))
         }
         StateEdit::SetSelector(group, defaults) => {
             let selector = defaults.topic.parse::<Selector>();
             let selector = selector.map_err(|error| invalid(error.to_string()))?;
-            let edit = MirrorEdit::SetSelector(selector, settings_change(&defaults)?);
+            let change = settings_change(service, &defaults).await?;
+            let edit = MirrorEdit::SetSelector(selector, change);
             (Reader::Group(group), edit)
         }
         StateEdit::RemoveSelector(group, selector) => {
@@ -86,7 +92,9 @@ async fn apply_one(service: &Service, cx: &Context, change: StateChange) -> Serv
     service.group(request, Instant::now() + COMMIT_WAIT).await
 }
 
-fn settings_change(saved: &WorkSettings) -> ServiceResult<SettingsChange> {
+async fn settings_change(service: &Service, saved: &WorkSettings) -> ServiceResult<SettingsChange> {
+    settings::require_levels(service, saved).await?;
+
     // A description names the default dead-letter topic too, which for a queue of dead letters is
     // its own topic. Only a principal shows that somebody chose that name.
     let mut request = saved.clone();

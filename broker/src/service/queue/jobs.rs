@@ -89,10 +89,14 @@ pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> ReadJobs 
     for mut unread in by_partition(taken).into_values() {
         while response_bytes < bytes_max
             && let Some(first) = unread.front().copied()
-            && let Some(last) = unread.back().map(|job| job.receipt.offset)
+            && let Some(last) = last_nearby(&unread)
             && let Some(page) = page(taking, first, last, bytes_max - response_bytes).await
         {
-            page_bytes += page.bytes();
+            // Retries and the jobs of a fair queue can be far apart, each in a page of its own.
+            let keeps_page = page_bytes < bytes_max;
+            if keeps_page {
+                page_bytes += page.bytes();
+            }
             if first.receipt.offset >= page.reach.end {
                 // The replica that served the page does not have this record yet.
                 break;
@@ -109,10 +113,15 @@ pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> ReadJobs 
                     + record.key.map_or(0, <[u8]>::len)
                     + record.headers.len()
                     + record.value.len();
+                let copy = match keeps_page {
+                    true => None,
+                    false => page.part(job.receipt.offset, 0),
+                };
+                page_bytes += copy.as_ref().map_or(0, Indexed::bytes);
                 jobs.push(Job {
                     receipt: job.receipt,
                     attempt: job.attempt,
-                    page: Arc::clone(&page),
+                    page: copy.map_or_else(|| Arc::clone(&page), Arc::new),
                 });
             }
         }
@@ -141,6 +150,13 @@ pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> ReadJobs 
     }
 }
 
+/// Returns the highest offset that is worth reading together with the first.
+fn last_nearby(unread: &VecDeque<Reserved>) -> Option<Offset> {
+    let end = unread.front()?.receipt.offset + u64::from(POLL_RECORDS_MAX);
+    let offsets = unread.iter().map(|job| job.receipt.offset);
+    offsets.take_while(|offset| *offset < end).last()
+}
+
 /// Groups jobs by partition, in offset order, so that one read from the log can serve several jobs.
 fn by_partition(taken: &[(Receipt, u32)]) -> BTreeMap<u32, VecDeque<Reserved>> {
     let mut sorted = taken.to_vec();
@@ -155,7 +171,7 @@ fn by_partition(taken: &[(Receipt, u32)]) -> BTreeMap<u32, VecDeque<Reserved>> {
 }
 
 /// Returns a page (the result of one read from the log) that contains the offset of `job`, from the
-/// cache if possible. `last` is the highest offset that the worker needs from this partition. A
+/// cache if possible. `last` is the highest offset that the worker needs from this page. A
 /// newly read page may extend beyond `last` because of read-ahead.
 async fn page(
     taking: &Taking,
@@ -186,7 +202,7 @@ async fn page(
     (reading.records_max, reading.bytes_max) = if span < AHEAD_SPAN_MAX {
         (AHEAD_RECORDS, AHEAD_BYTES)
     } else {
-        (span.min(POLL_RECORDS_MAX), bytes_max)
+        (span, bytes_max)
     };
     let cursor = Cursor::new(place, first.offset);
     let page = Arc::new(Indexed::from(

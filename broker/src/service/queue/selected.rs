@@ -36,7 +36,7 @@ struct TakingAny {
     group: GroupId,
     selector: Selector,
     priority: bool,
-    records_max: u32,
+    take: Take,
     deadline: Instant,
 }
 
@@ -66,7 +66,7 @@ pub(super) async fn take(
              of their records",
         );
     }
-    let (records_max, wait) = super::count_and_wait(&request)?;
+    let (take, wait) = super::take_and_wait(&request)?;
 
     let taking = TakingAny {
         service: service.clone(),
@@ -74,11 +74,12 @@ pub(super) async fn take(
         group: request.group_id,
         selector,
         priority: request.priority,
-        records_max,
+        take,
         deadline: Instant::now() + wait,
     };
     let resolved = taking.resolve().await?;
     allow_selectors(service).await?;
+    super::allow_timeout(service, take.ack_wait_ms).await?;
     service
         .quotas
         .admit_read(cx, &resolved.topics, taking.deadline)
@@ -208,8 +209,8 @@ impl TakingAny {
             digest: resolved.digest,
             candidates: lists_topics.then(|| resolved.candidates.clone()),
             take: Take {
-                records_max: self.records_max,
                 wait_ms,
+                ..self.take
             },
         });
 
@@ -231,7 +232,7 @@ impl TakingAny {
             cx: self.cx.clone(),
             group: self.group.clone(),
             consumer: None,
-            records_max: self.records_max,
+            take: self.take,
             deadline: self.deadline,
         };
 

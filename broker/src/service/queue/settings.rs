@@ -92,7 +92,10 @@ pub(super) async fn ends_of(service: &Service, topic: &Topic) -> ServiceResult<V
 }
 
 /// Checks that every broker that can be the coordinator knows the requested settings.
-async fn require_levels(service: &Service, request: &WorkSettings) -> ServiceResult<()> {
+pub(in crate::service) async fn require_levels(
+    service: &Service,
+    request: &WorkSettings,
+) -> ServiceResult<()> {
     service.allow_queues().await?;
 
     if request.dead_letter_principal.is_some() {

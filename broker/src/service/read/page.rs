@@ -274,7 +274,7 @@ impl Indexed {
 
     /// Returns a copy of about `bytes_max` bytes of records, starting at the offset `from`. Returns
     /// `None` if the page has no record from there on.
-    fn part(&self, from: Offset, bytes_max: usize) -> Option<Self> {
+    pub(crate) fn part(&self, from: Offset, bytes_max: usize) -> Option<Self> {
         let skipped = self.starts.partition_point(|(offset, ..)| *offset < from);
         let mut records = Vec::new();
         let mut bytes = 0;

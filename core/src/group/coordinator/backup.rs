@@ -37,9 +37,12 @@ impl Groups {
             progress.metadata = finished.annotation.metadata.clone();
             match reader {
                 Reader::Group(group) => {
-                    self.work
-                        .export(now, &QueueId::new(group, *topic), &mut progress);
                     progress.group_id = Some(group.clone());
+                    all.extend(
+                        self.work
+                            .export(now, &QueueId::new(group, *topic), progress),
+                    );
+                    continue;
                 }
                 Reader::Consumer(consumer) => {
                     // A group's selectors are saved with its description.
@@ -87,6 +90,10 @@ impl Groups {
         topic: TopicId,
         saved: &Progress,
     ) -> Result<(), GroupError> {
+        // The sender has seen the feature level. Until this broker has too, the retries would not fit.
+        if saved.part > 0 && !self.work.allows_large_queues() {
+            return Err(GroupError::Unavailable);
+        }
         let reader = saved.reader();
 
         // Topics have new ids now. Without first matches, all of them start at their beginning (W6).
@@ -211,6 +218,6 @@ mod tests {
             queue(4, &[(6, 7)], &[5]),
         ])
         .0;
-        assert_eq!(merged, [queue(4, &[(6, 7), (20, 30)], &[7])]);
+        assert_eq!(merged, [queue(4, &[(6, 7), (20, 30)], &[5, 7])]);
     }
 }

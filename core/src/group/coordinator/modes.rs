@@ -90,7 +90,7 @@ impl Groups {
 
         match edit {
             MirrorEdit::SetProgress(progress) => {
-                if progress.redriven.is_none() {
+                if progress.redriven.is_none() && progress.part == 0 {
                     self.remove_progress(reader, topic, &progress);
                 }
                 // With too many ranges, some dead letters can be redriven again. That is better

@@ -5,7 +5,7 @@ use crate::group::GroupRequest;
 use crate::group::kafka::{Operation, share};
 use crate::group::transactions::IDS_MAX;
 use crate::ids::{GroupId, Reader};
-use crate::limits::{INBOX_MAX, WORK_WEIGHT_MAX};
+use crate::limits::{INBOX_MAX, WORK_SHARED_WEIGHT_MAX};
 use crate::pool::Pool;
 use crate::tenancy::tenant_of_reader;
 
@@ -71,12 +71,33 @@ impl Groups {
         self.positions.readers().filter_map(tenant_of_reader)
     }
 
+    /// Lets each of a broker's coordinators use the memory for large queues that the others have
+    /// left. Call this before each tick.
+    pub fn share_memory(all: &mut [&mut Self]) {
+        let borrowed: usize = all.iter().map(|groups| groups.work.borrowed()).sum();
+        for groups in all {
+            let by_others = borrowed - groups.work.borrowed();
+            groups
+                .work
+                .lend(WORK_SHARED_WEIGHT_MAX.saturating_sub(by_others));
+        }
+    }
+
+    /// Returns whether a queue has reached a limit that `Feature::LargeQueues` would lift.
+    pub fn awaits_large_queues(&self) -> bool {
+        !self.work.allows_large_queues() && self.work.has_large_queues()
+    }
+
     /// Returns each of this coordinator's pools with its usage and its limit.
     pub fn pools(&self) -> [(Pool, usize, usize); 3] {
         [
             (Pool::TransactionalIds, self.transactions.count(), IDS_MAX),
             (Pool::WaitingWorkers, self.work.waiting_workers(), INBOX_MAX),
-            (Pool::QueueMemory, self.work.weight(), WORK_WEIGHT_MAX),
+            (
+                Pool::QueueMemory,
+                self.work.weight(),
+                self.work.weight_max(),
+            ),
         ]
     }
 }

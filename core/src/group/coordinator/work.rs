@@ -18,7 +18,7 @@ use crate::control::Ticket;
 use crate::control::image::Image;
 use crate::feature::Feature;
 use crate::group::positions::Positions;
-use crate::group::queue::{Changes, Handling, Queue};
+use crate::group::queue::{Changes, Handling, KeyRules, Queue};
 use crate::group::records::{self, Finished, Position, Record};
 use crate::group::work::{
     Begin, DeadLetter, DeadLetterOutcome, Found, Peek, Purpose, Receipt, Settings, SettingsChange,
@@ -30,6 +30,7 @@ use crate::limits::{INBOX_MAX, WORK_WAIT_MS_MAX};
 use crate::rules::{Rules, Weakening};
 pub(super) use selection::Admitted;
 use selection::{Selection, SelectionId};
+use shares::Memory;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use topic::{ScanConditions, Taker, Topic};
@@ -78,11 +79,7 @@ pub(super) struct Work {
     checks: u64,
     /// The number of waiting workers in all topics and selections.
     takers: usize,
-    /// Whether the work queues together exceeded their memory limit, `WORK_WEIGHT_MAX`, at the last
-    /// check.
-    is_memory_full: bool,
-    /// The tenants that had reached their share of that memory at the last check.
-    tenants_out_of_memory: BTreeSet<String>,
+    memory: Memory,
     /// The number of the most recent job delivery. Delivery numbers make receipts unique. All
     /// queues share this counter, so that deleting a queue cannot reset it and cause a number to be
     /// reused.
@@ -134,10 +131,9 @@ impl Work {
         };
 
         let wait_ms = take.wait_ms.clamp(NEWEST_MS, WORK_WAIT_MS_MAX);
-        let jobs_max = usize::try_from(take.records_max).unwrap_or(usize::MAX);
         let taker = Taker {
             ticket,
-            jobs_max: jobs_max.max(1),
+            take,
             since: now,
             until: now + wait_ms,
             refused,
@@ -177,11 +173,10 @@ impl Work {
         }
         self.tick_selections(now, next, actions);
 
-        self.check_memory();
-
         // A worker that waits on an empty topic creates in-memory state that is never written to
         // the log. Drop such state once no worker is waiting.
         self.topics.retain(|_, topic| !topic.is_forgotten());
+        self.check_memory();
     }
 
     /// Serves all workers that wait for a topic, alone or among others.
@@ -218,6 +213,7 @@ impl Work {
         let is_compacted = entry.is_some_and(|entry| entry.config.compact);
         let is_read_only = self.is_read_only(id.topic);
         let conditions = self.scan_conditions(id);
+        let may_grow = self.may_grow(&id.group);
         let Some(topic) = self.topics.get_mut(id) else {
             return;
         };
@@ -227,6 +223,7 @@ impl Work {
         // Update which jobs are ready before delivering any. The timers come first, because a
         // cancelled job that times out unblocks its key.
         for (partition, queue) in &mut topic.queues {
+            queue.may_grow = may_grow;
             if !is_read_only && queue.pass_time(now, &topic.settings) {
                 self.changed.insert((id.clone(), *partition));
             }
@@ -254,8 +251,8 @@ impl Work {
             next.reply_idempotent(ticket, Ok(GroupReply::Worked(worked)));
         }
 
-        // Scan the partitions for more jobs only after delivering the known jobs, because a scan is
-        // needed only if workers are still waiting.
+        // Scan the partitions for more jobs only after delivering the known jobs, because the need
+        // for a scan depends on whether workers are still waiting.
         let mut peeks = topic.peek(id, conditions.is_memory_full);
         if !is_read_only {
             peeks.extend(topic.probe(now, id, is_compacted));
@@ -285,7 +282,8 @@ impl Work {
             return;
         };
 
-        let ordered = topic.settings.ordered && !self.rules.without(Weakening::KeysTogether);
+        let with_keys = KeyRules::of(&topic.settings).needs_keys()
+            && !self.rules.without(Weakening::KeysTogether);
         match (peek.purpose, found) {
             (Purpose::Probe, Some(found)) => queue.probed(peek.from, found),
             (Purpose::Gap, Some(found)) => queue.gap_probed(peek.from, found),
@@ -295,7 +293,7 @@ impl Work {
             (Purpose::Scan(scan), _) if scan != topic.scan => return,
             (Purpose::Scan(_), Some(found)) => {
                 queue.note_scan(peek.from, found, is_dead_letter_topic);
-                queue.found(peek.from, found, ordered);
+                queue.found(peek.from, found, with_keys);
                 topic.scanned(peek.place.partition, found);
             }
             (Purpose::Scan(_), None) => queue.not_found(),
@@ -329,13 +327,15 @@ impl Work {
             let Some(queue) = topic.and_then(|topic| topic.queues.get_mut(&partition)) else {
                 continue;
             };
-            let changes = queue.take_changes(now);
-            if changes.is_empty() {
+            let before = next.records.len();
+            queue.write_changes(now, |changes| {
+                next.records
+                    .push(queue_record(&id, partition, changes, logs_extended_state));
+            });
+            if next.records.len() == before {
                 continue;
             }
 
-            next.records
-                .extend(queue_records(&id, partition, changes, logs_extended_state));
             // The committed offset needs no record of its own, because the queue's record holds it.
             positions.replay(
                 id.position(partition),
@@ -522,7 +522,7 @@ impl Work {
     }
 
     pub(super) fn is_timed(&self) -> bool {
-        !self.topics.is_empty() || !self.selections.is_empty()
+        !self.topics.is_empty() || !self.selections.is_empty() || self.borrowed() > 0
     }
 
     /// Returns whether the group's work queue is paused for any topic that still exists.
@@ -587,13 +587,14 @@ impl Work {
                 ));
             }
             for (partition, queue) in topic.queues.iter().filter(|(_, queue)| queue.is_logged()) {
-                let whole = queue.whole(now);
-                all.extend(queue_records(
-                    id,
-                    *partition,
-                    whole,
-                    self.logs_extended_state(),
-                ));
+                queue.write_snapshot(now, |part| {
+                    all.push(queue_record(
+                        id,
+                        *partition,
+                        part,
+                        self.logs_extended_state(),
+                    ));
+                });
             }
         }
         all
@@ -654,20 +655,17 @@ impl Work {
     }
 }
 
-/// Encodes the changes to one partition's queue as log records.
-fn queue_records(
+/// Encodes changes to one partition's queue as a log record.
+fn queue_record(
     id: &QueueId,
     partition: u32,
-    changes: Vec<Changes>,
+    mut changes: Changes,
     with_extended_state: bool,
-) -> Vec<Record> {
-    let encode = |mut part: Changes| {
-        if !with_extended_state {
-            part.omit_extended_state();
-        }
-        records::of_queue(&id.group, id.topic, partition, Some(&part))
-    };
-    changes.into_iter().map(encode).collect()
+) -> Record {
+    if !with_extended_state {
+        changes.omit_extended_state();
+    }
+    records::of_queue(&id.group, id.topic, partition, Some(&changes))
 }
 
 /// Returns each receipt with the worker's verdict on its job.
@@ -676,6 +674,10 @@ fn by_receipt(verdicts: &Verdicts) -> impl Iterator<Item = (Receipt, Handling<'_
     let retry = Handling::Retry {
         reason,
         delay_ms: verdicts.delay_ms,
+        may_have_crashed: verdicts.may_have_crashed,
+    };
+    let renew = Handling::Renew {
+        ack_wait_ms: verdicts.ack_wait_ms,
     };
     let snooze = Handling::Snooze {
         delay_ms: verdicts.snooze_ms.unwrap_or_default(),
@@ -685,7 +687,7 @@ fn by_receipt(verdicts: &Verdicts) -> impl Iterator<Item = (Receipt, Handling<'_
         (&verdicts.done, Handling::Done),
         (&verdicts.retry, retry),
         (&verdicts.dead, Handling::Dead { reason }),
-        (&verdicts.renew, Handling::Renew),
+        (&verdicts.renew, renew),
         (&verdicts.back, Handling::Back),
         (&verdicts.snooze, snooze),
         (&verdicts.gone, Handling::Gone),

@@ -1,10 +1,17 @@
 //! The format in which a work queue is stored in its coordinator's log. Each record holds either
-//! the queue's full state or the changes since the previous record. If the jobs' error messages do
-//! not fit in one record, additional records follow that hold only error messages.
+//! the queue's full state or the changes since the previous record.
+//!
+//! What does not fit in one record is split, and the coordinator can fail after any part. Finished
+//! ranges therefore come first, so that a key's next job is never logged before its last one ended.
+//! A snapshot in several parts has the form of changes: after the earlier log it changes nothing,
+//! and without that log it restores everything.
 
+use super::dense::DenseMap;
 use super::{Open, Queue, State};
 use crate::Mono;
+use crate::backup::QUEUE_RANGES_MAX;
 use crate::ids::Offset;
+use crate::limits::WORK_OPEN_MAX;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -22,12 +29,12 @@ pub(in crate::group) struct Changes {
     #[serde(rename = "all", skip_serializing_if = "std::ops::Not::not")]
     whole: bool,
     /// The number of the queue's most recent job delivery. Each delivery gets a new, higher number.
-    /// Set only in a record that holds the full state. Other records imply it through the delivery
+    /// Set only in the first record of a snapshot. Other records imply it through the delivery
     /// numbers of their jobs.
     #[serde(rename = "n", skip_serializing_if = "Option::is_none")]
     deliveries: Option<u64>,
-    /// The number of the first job delivery that this queue made. Set only in a record that holds
-    /// the full state. Brokers of older versions ignore this field and `skipped`.
+    /// The number of the first job delivery that this queue made. Set only in the first record of
+    /// a snapshot. Brokers of older versions ignore this field and `skipped`.
     #[serde(rename = "f", skip_serializing_if = "Option::is_none")]
     first_delivery: Option<u64>,
     /// Two running totals of skipped records: those that the filter excluded, and those that are
@@ -44,7 +51,7 @@ pub(in crate::group) struct Changes {
     /// Jobs waiting for a retry. Each tuple holds the offset, the delivery number, the number of
     /// attempts, the remaining wait in milliseconds, and whether the job must be redelivered alone.
     #[serde(rename = "w", skip_serializing_if = "Vec::is_empty")]
-    waiting: Vec<(Offset, u64, u32, u64, bool)>,
+    waiting: Vec<(Offset, i64, u32, i64, bool)>,
     /// Jobs waiting to be dead-lettered. Each tuple holds the offset, the delivery number, the
     /// number of attempts, the reason, and whether a worker requested the dead-lettering.
     ///
@@ -61,6 +68,13 @@ pub(in crate::group) struct Changes {
     /// in milliseconds. This field and `cancelled` require `Feature::ExtendedJobControl`.
     #[serde(rename = "g", skip_serializing_if = "Vec::is_empty")]
     granted: Vec<(Offset, u64, u64)>,
+    /// Like `granted`, for timeouts that workers chose. Requires `Feature::DeliveryTimeouts`.
+    #[serde(rename = "t", skip_serializing_if = "Vec::is_empty")]
+    chosen: Vec<(Offset, u64, u64)>,
+    /// Whether the offsets, delivery numbers and waits in `waiting` and `errors` are differences
+    /// from the entry before, which makes them much shorter. Requires `Feature::LargeQueues`.
+    #[serde(rename = "r", skip_serializing_if = "std::ops::Not::not")]
+    relative: bool,
     /// The jobs in `out` that are cancelled.
     #[serde(rename = "c", skip_serializing_if = "Vec::is_empty")]
     cancelled: Vec<Offset>,
@@ -83,16 +97,21 @@ impl Changes {
         self.passed_over.clear();
     }
 
-    fn note_timeout(&mut self, offset: Offset, granted_ms: u64) {
-        match self.granted.last_mut() {
+    fn note_timeout(&mut self, offset: Offset, open: &Open) {
+        let granted_ms = u64::from(open.granted_ms);
+        let runs = match open.has_own_timeout {
+            true => &mut self.chosen,
+            false => &mut self.granted,
+        };
+        match runs.last_mut() {
             Some((from, count, ms)) if *from + *count == offset && *ms == granted_ms => *count += 1,
-            _ => self.granted.push((offset, 1, granted_ms)),
+            _ => runs.push((offset, 1, granted_ms)),
         }
     }
 
     fn note(&mut self, now: Mono, offset: Offset, open: &Open) {
         if open.may_be_running() {
-            self.note_timeout(offset, open.granted_ms);
+            self.note_timeout(offset, open);
         }
         if open.is_cancelled {
             self.cancelled.push(offset);
@@ -105,7 +124,7 @@ impl Changes {
             ..
         } = *open;
         match &open.state {
-            State::Out { .. } => match self.out.last_mut() {
+            State::Out => match self.out.last_mut() {
                 Some((from, count, first, tries))
                     if *from + *count == offset
                         && *first + *count == delivery
@@ -115,14 +134,14 @@ impl Changes {
                 }
                 _ => self.out.push((offset, 1, delivery, attempt)),
             },
-            State::Waiting { until } => {
+            State::Waiting => {
+                let wait_ms = open.until.saturating_sub(now).cast_signed();
                 self.waiting
-                    .push((offset, delivery, attempt, until.saturating_sub(now), alone));
+                    .push((offset, delivery.cast_signed(), attempt, wait_ms, alone));
             }
-            State::Dying { by_worker, .. } => {
+            State::Dying { by_worker } => {
                 let reason = open
-                    .error
-                    .as_deref()
+                    .error()
                     .filter(|_| self.dying.len() < ERRORS_PER_RECORD);
                 self.dying.push((
                     offset,
@@ -135,65 +154,114 @@ impl Changes {
         }
     }
 
-    /// Adds the error messages of `jobs` to this record. Returns this record, followed by
-    /// additional records if the messages do not all fit in it.
-    fn with_errors<'a>(self, jobs: impl Iterator<Item = (&'a Offset, &'a Open)>) -> Vec<Self> {
-        let mut records = Vec::new();
-        let mut last = self;
-        for (offset, error) in
-            jobs.filter_map(|(offset, open)| Some((*offset, open.error.as_deref()?)))
-        {
-            if let Some((_, offsets)) = last.errors.last_mut().filter(|(text, _)| text == error) {
-                offsets.push(offset);
-                continue;
-            }
-            if last.errors.len() == ERRORS_PER_RECORD {
-                records.push(std::mem::take(&mut last));
-            }
-            last.errors.push((error.to_owned(), vec![offset]));
+    fn make_relative(&mut self) {
+        self.relative = true;
+        let mut before = (0, 0, 0);
+        for (offset, delivery, _, wait_ms, _) in &mut self.waiting {
+            *offset -= std::mem::replace(&mut before.0, *offset);
+            *delivery -= std::mem::replace(&mut before.1, *delivery);
+            *wait_ms -= std::mem::replace(&mut before.2, *wait_ms);
         }
-        records.push(last);
-        records
+        for (_, offsets) in &mut self.errors {
+            for index in (1..offsets.len()).rev() {
+                offsets[index] -= offsets[index - 1];
+            }
+        }
+    }
+
+    fn make_absolute(&mut self) {
+        self.relative = false;
+        let mut before = (0, 0, 0);
+        for (offset, delivery, _, wait_ms, _) in &mut self.waiting {
+            *offset += before.0;
+            *delivery += before.1;
+            *wait_ms += before.2;
+            before = (*offset, *delivery, *wait_ms);
+        }
+        for (_, offsets) in &mut self.errors {
+            for index in 1..offsets.len() {
+                offsets[index] += offsets[index - 1];
+            }
+        }
     }
 }
 
 impl Queue {
-    /// Returns the log records that store this queue's changes since the previous call. If the
-    /// queue has no log record yet, they store its full state.
-    pub(in crate::group) fn take_changes(&mut self, now: Mono) -> Vec<Changes> {
+    /// Writes the log records that store this queue's changes since the previous call. If the queue
+    /// has no log record yet, they store its full state.
+    pub(in crate::group) fn write_changes(&mut self, now: Mono, write: impl FnMut(Changes)) {
         if self.changed.is_empty() && self.finished.is_empty() {
-            return vec![];
+            return;
         }
+        let changed = std::mem::take(&mut self.changed);
+        let finished = std::mem::take(&mut self.finished);
         let new_errors = std::mem::take(&mut self.new_errors);
         let history = self.history.as_mut();
         let passed_over = history.map_or_else(Vec::new, |it| std::mem::take(&mut it.unlogged));
-        if !std::mem::replace(&mut self.logged, true) {
-            // The queue has no log record yet. Write its full state instead of only the changes, so
-            // that the log also has the offset at which the queue started.
-            self.changed.clear();
-            self.finished.clear();
-            return self.whole(now);
+
+        if self.logged {
+            let first = Changes {
+                skipped: self.skipped(),
+                passed_over,
+                ..self.empty_record()
+            };
+            let jobs = changed.iter().filter_map(|offset| {
+                Some((*offset, self.open.get(offset)?, new_errors.contains(offset)))
+            });
+            self.write_parts(now, first, finished.into_iter(), jobs, write);
+        } else {
+            // The log also needs the offset at which the queue started.
+            self.write_snapshot(now, write);
+            self.logged = true;
+        }
+    }
+
+    /// Adds finished ranges and open jobs to `record`, and to as many more records as they need.
+    /// Each job comes with whether its error message must be written too.
+    fn write_parts<'a>(
+        &self,
+        now: Mono,
+        mut record: Changes,
+        finished: impl Iterator<Item = (Offset, Offset)>,
+        jobs: impl Iterator<Item = (Offset, &'a Open, bool)>,
+        mut write: impl FnMut(Changes),
+    ) {
+        let mut flush = |record: &mut Changes| {
+            // Only the feature level of this form lets a queue grow so large.
+            if self.open.len() > WORK_OPEN_MAX {
+                record.make_relative();
+            }
+            write(std::mem::replace(record, self.empty_record()));
+        };
+
+        for (from, end) in finished {
+            if record.done.len() > QUEUE_RANGES_MAX {
+                flush(&mut record);
+            }
+            record.done.push((from, end - from));
         }
 
-        let mut changes = Changes {
-            skipped: self.skipped(),
-            history: self.history_bounds(),
-            passed_over,
-            ..Changes::default()
-        };
-        let finished = std::mem::take(&mut self.finished).into_iter();
-        changes.done = finished.map(|(from, end)| (from, end - from)).collect();
-        for offset in std::mem::take(&mut self.changed) {
-            self.open
-                .get(&offset)
-                .into_iter()
-                .for_each(|open| changes.note(now, offset, open));
+        let mut jobs = jobs.peekable();
+        loop {
+            let mut errors = BTreeMap::<&str, Vec<Offset>>::new();
+            for (offset, open, with_error) in jobs.by_ref().take(WORK_OPEN_MAX) {
+                record.note(now, offset, open);
+                if let Some(text) = open.error().filter(|_| with_error) {
+                    errors.entry(text).or_default().push(offset);
+                }
+            }
+            for (text, offsets) in errors {
+                if record.errors.len() == ERRORS_PER_RECORD {
+                    flush(&mut record);
+                }
+                record.errors.push((text.to_owned(), offsets));
+            }
+
+            flush(&mut record);
+            if jobs.peek().is_none() {
+                return;
+            }
         }
-        changes.with_errors(
-            new_errors
-                .iter()
-                .filter_map(|offset| self.open.get_key_value(offset)),
-        )
     }
 
     /// Makes the next log record include all that [`Changes::omit_extended_state`] has removed.
@@ -211,48 +279,52 @@ impl Queue {
             .filter(|counts| *counts != (0, 0))
     }
 
-    fn history_bounds(&self) -> Option<(Offset, Offset)> {
-        let history = self.history.as_ref()?;
-        Some((history.start, history.replay_end))
+    fn empty_record(&self) -> Changes {
+        Changes {
+            history: self.history.as_ref().map(|it| (it.start, it.replay_end)),
+            ..Changes::default()
+        }
     }
 
-    /// Returns the queue's full persistent state.
-    pub(in crate::group) fn whole(&self, now: Mono) -> Vec<Changes> {
-        let mut all = Changes {
-            whole: true,
+    /// Writes the log records that store the queue's full persistent state.
+    pub(in crate::group) fn write_snapshot(&self, now: Mono, write: impl FnMut(Changes)) {
+        let fits = self.open.len() <= WORK_OPEN_MAX && self.done.len() <= QUEUE_RANGES_MAX;
+        let mut first = Changes {
+            whole: fits || !self.logged,
             deliveries: Some(self.deliveries),
             first_delivery: self.first_delivery,
             skipped: self.skipped(),
-            history: self.history_bounds(),
-            ..Changes::default()
+            done: vec![(0, self.floor)],
+            ..self.empty_record()
         };
         if let Some(history) = &self.history {
-            all.passed_over = history.passed_over_ranges();
+            first.passed_over = history.passed_over_ranges();
         }
-        all.done.push((0, self.floor));
-        all.done
-            .extend(self.done.iter().map(|(from, end)| (*from, end - from)));
-        self.open
-            .iter()
-            .for_each(|(offset, open)| all.note(now, *offset, open));
-        all.with_errors(self.open.iter())
+
+        let finished = self.done.iter().map(|(from, end)| (*from, *end));
+        let jobs = self.open.iter().map(|(offset, open)| (*offset, open, true));
+        self.write_parts(now, first, finished, jobs, write);
     }
 
     /// Applies a log record that was written `age_ms` milliseconds ago. During the replay, the
     /// jobs' deadlines are computed as if the current time were 0. [`Queue::begin`] adds the real
     /// time after the replay.
-    pub(in crate::group) fn replay(&mut self, changes: Changes, age_ms: u64) {
-        let mut before = BTreeMap::new();
+    pub(in crate::group) fn replay(&mut self, mut changes: Changes, age_ms: u64) {
+        if changes.relative {
+            changes.make_absolute();
+        }
+        let mut before = DenseMap::default();
         if changes.whole {
             before = std::mem::take(&mut self.open);
             // Log records from older releases lack `first_delivery`. For such a record, use 0 as
             // the number of the first delivery if the queue has delivered any job.
             let unknown = changes.deliveries.is_some_and(|last| last > 0).then_some(0);
             *self = Self {
-                first_delivery: changes.first_delivery.or(unknown),
+                first_delivery: unknown,
                 ..Self::default()
             };
         }
+        self.first_delivery = changes.first_delivery.or(self.first_delivery);
         if let Some(skipped) = changes.skipped {
             (self.counted.filtered, self.counted.skipped_dead_letters) = skipped;
         }
@@ -264,37 +336,39 @@ impl Queue {
         for (from, count) in changes.done {
             let end = from.saturating_add(count);
             self.finish_quietly(from, end);
-            while let Some(offset) = self.open.range(from..end).next().map(|(offset, _)| *offset) {
-                self.open.remove(&offset);
+            while let Some((&offset, _)) = self.open.first_in(from..end) {
+                let closed = self.open.remove(&offset);
+                self.errors.release(closed.and_then(|open| open.error));
             }
         }
 
         for (from, count, first, attempt) in changes.out {
             for index in 0..count {
-                let job = Open::new(first + index, attempt, State::Out { until: 0 });
+                let job = Open::new(first + index, attempt, State::Out);
                 self.restore(from + index, job);
             }
         }
         for (offset, delivery, attempt, wait_ms, alone) in changes.waiting {
-            let until = wait_ms.saturating_sub(age_ms);
-            let job = Open::new(delivery, attempt, State::Waiting { until });
-            self.restore(offset, Open { alone, ..job });
+            let until = wait_ms.cast_unsigned().saturating_sub(age_ms);
+            let job = Open::new(delivery.cast_unsigned(), attempt, State::Waiting);
+            self.restore(
+                offset,
+                Open {
+                    alone,
+                    until,
+                    ..job
+                },
+            );
         }
         for (offset, delivery, attempt, reason, by_worker) in changes.dying {
-            let state = State::Dying {
-                by_worker,
-                until: 0,
-            };
+            let state = State::Dying { by_worker };
             self.restore(offset, Open::new(delivery, attempt, state));
             if !reason.is_empty() {
-                self.note_error(offset, &reason);
+                self.keep_error(offset, &reason);
             }
         }
-        for (from, count, granted_ms) in changes.granted {
-            for (_, open) in self.open.range_mut(from..from.saturating_add(count)) {
-                open.granted_ms = granted_ms;
-            }
-        }
+        self.replay_timeouts(&changes.granted, false);
+        self.replay_timeouts(&changes.chosen, true);
         for offset in changes.cancelled {
             if let Some(open) = self.open.get_mut(&offset) {
                 open.is_cancelled = true;
@@ -304,23 +378,30 @@ impl Queue {
         // A full-state record may leave some of its error messages to follow-up records. The
         // coordinator may have failed before writing those. So a job that has no message now keeps
         // the one that it had before this record.
-        for (offset, earlier) in before {
-            if let Some(open) = self
-                .open
-                .get_mut(&offset)
-                .filter(|open| open.error.is_none())
-            {
-                open.error = earlier.error;
+        for (offset, earlier) in before.iter() {
+            let lacks_one = self.open.get(offset).is_some_and(|it| it.error.is_none());
+            if let Some(text) = earlier.error().filter(|_| lacks_one) {
+                self.keep_error(*offset, text);
             }
         }
         for (text, offsets) in changes.errors {
             offsets
                 .into_iter()
-                .for_each(|offset| self.note_error(offset, &text));
+                .for_each(|offset| self.keep_error(offset, &text));
         }
 
         self.new_errors.clear();
         self.seen = self.floor;
+    }
+
+    fn replay_timeouts(&mut self, runs: &[(Offset, u64, u64)], is_own: bool) {
+        for &(from, count, timeout_ms) in runs {
+            for offset in from..from.saturating_add(count) {
+                if let Some(open) = self.open.get_mut(&offset) {
+                    open.grant(timeout_ms, is_own);
+                }
+            }
+        }
     }
 
     fn replay_history(&mut self, changes: &Changes) {
@@ -341,7 +422,7 @@ impl Queue {
         let first = self.first_delivery.get_or_insert(job.delivery);
         *first = job.delivery.min(*first);
 
-        job.error = self.open.remove(&offset).and_then(|open| open.error);
+        job.error = self.open.get_mut(&offset).and_then(|it| it.error.take());
         self.open.insert(offset, job);
     }
 
@@ -354,24 +435,18 @@ impl Queue {
             "a queue has no timers until its replay ends"
         );
 
-        for (offset, open) in &mut self.open {
-            open.granted_ms = open.granted_ms.max(ack_wait_ms);
-            open.state = match std::mem::replace(&mut open.state, State::Out { until: 0 }) {
-                State::Out { .. } => State::Out {
-                    until: now + open.granted_ms,
-                },
-                State::Waiting { until } => State::Waiting { until: now + until },
-                State::Dying { by_worker, .. } => State::Dying {
-                    by_worker,
-                    until: now,
-                },
-            };
-            self.times.insert((open.state.until(), *offset));
+        for (offset, open) in self.open.iter_mut() {
+            let timeout_ms = open.grant_again(ack_wait_ms);
+            open.until += now;
+            match open.state {
+                State::Out => {
+                    open.until += timeout_ms;
+                    self.out.insert(*offset);
+                }
+                State::Waiting => {}
+                State::Dying { .. } => self.dying_count += 1,
+            }
+            self.times.insert((open.until, *offset), ());
         }
-        self.in_flight = self
-            .open
-            .values()
-            .filter(|open| open.state.is_out())
-            .count();
     }
 }

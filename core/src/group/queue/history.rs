@@ -82,10 +82,7 @@ impl Queue {
         let is_unused = !self.is_logged();
         if is_unused || (is_dead_letter_topic && self.history.is_none()) {
             self.history = Some(History {
-                start: self
-                    .done
-                    .last_key_value()
-                    .map_or(self.floor, |(_, end)| *end),
+                start: self.done.last().map_or(self.floor, |(_, end)| *end),
                 replay_end: if is_unused { found.end } else { 0 },
                 ..History::default()
             });
@@ -183,14 +180,14 @@ mod tests {
     }
 
     fn take(queue: &mut Queue) -> Vec<Offset> {
-        let mut terms = Terms {
-            now: 0,
-            ack_wait_ms: 1,
-            deliveries: &mut 0,
-            horizon_ms: None,
-        };
-        let jobs = queue.take(100, &mut terms);
+        let jobs = queue.take(100, &Terms::default(), &mut 0);
         jobs.iter().map(|job| job.offset).collect()
+    }
+
+    fn changes(queue: &mut Queue) -> Vec<Changes> {
+        let mut log = Vec::new();
+        queue.write_changes(0, |record| log.push(record));
+        log
     }
 
     fn replayed(log: Vec<Changes>) -> Queue {
@@ -208,7 +205,7 @@ mod tests {
         scan(&mut queue, &[1, 3], 4, 8, false);
         assert_eq!(take(&mut queue), [1, 3]);
 
-        let mut queue = replayed(queue.take_changes(0));
+        let mut queue = replayed(changes(&mut queue));
         scan(&mut queue, &[1, 3, 4, 5, 6, 7, 8], 9, 9, false);
         assert_eq!(take(&mut queue), [4, 6, 8]);
     }
@@ -233,16 +230,18 @@ mod tests {
     fn a_log_record_of_an_older_release_ends_the_history() {
         let mut queue = Queue::behind(Some(0));
         scan(&mut queue, &[1, 3], 4, 4, true);
-        let mut log = queue.take_changes(0);
+        let mut log = changes(&mut queue);
         scan(&mut queue, &[10], 11, 11, true);
         for offset in take(&mut queue) {
             queue.close(offset);
         }
-        log.extend(queue.take_changes(0));
+        log.extend(changes(&mut queue));
 
         let processed = Marks::of([(1, 2), (3, 4), (10, 11)]);
         assert_eq!(replayed(log.clone()).processed(), processed);
-        assert_eq!(replayed(queue.whole(0)).processed(), processed);
+        let mut snapshot = Vec::new();
+        queue.write_snapshot(0, |record| snapshot.push(record));
+        assert_eq!(replayed(snapshot).processed(), processed);
 
         log.push(serde_json::from_str(r#"{"d": [[11, 5]]}"#).expect("a valid record"));
         assert_eq!(replayed(log).processed(), Marks::default());
@@ -252,7 +251,7 @@ mod tests {
     fn a_dead_letter_that_is_cancelled_before_the_first_scan_is_processed() {
         let mut queue = Queue::default();
         queue.cancel(&[2].into(), &mut Cancellation::default());
-        let mut queue = replayed(queue.take_changes(0));
+        let mut queue = replayed(changes(&mut queue));
         assert_eq!(queue.processed(), Marks::of([(2, 3)]));
 
         scan(&mut queue, &[1, 2], 3, 3, true);

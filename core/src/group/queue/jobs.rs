@@ -7,23 +7,23 @@ use crate::group::work::jobs::{Cancellation, JobId, JobReport, JobStanding, JobS
 use crate::ids::Offset;
 use std::collections::BTreeSet;
 use std::ops::Bound;
-use std::sync::Arc;
 
 impl Queue {
-    /// Stores the reason why the job at `offset` failed. Does nothing unless the job is open, which
-    /// means delivered and not finished.
+    /// Stores the reason why an open job failed, unless the queue has too many different ones.
     pub(super) fn note_error(&mut self, offset: Offset, text: &str) {
-        let Some(open) = self.open.get_mut(&offset) else {
-            return;
-        };
-        if open.error.as_deref() == Some(text) {
-            return;
+        let old = self.open.get(&offset).and_then(|open| open.error.as_ref());
+        self.keep_error(offset, self.errors.admit(old, text));
+    }
+
+    /// Stores the reason why an open job failed.
+    pub(super) fn keep_error(&mut self, offset: Offset, text: &str) {
+        if let Some(open) = self.open.get_mut(&offset)
+            && open.error() != Some(text)
+        {
+            let old = open.error.replace(self.errors.share(text));
+            self.errors.release(old);
+            self.new_errors.insert(offset);
         }
-        if self.newest_error.as_deref() != Some(text) {
-            self.newest_error = Some(Arc::from(text));
-        }
-        open.error.clone_from(&self.newest_error);
-        self.new_errors.insert(offset);
     }
 
     /// Iterates over the open (delivered but unfinished) jobs whose offsets are above `after`. If
@@ -56,17 +56,18 @@ impl Queue {
 
     /// Returns the offsets of all jobs that have been delivered and are not finished.
     pub(in crate::group) fn open_offsets(&self) -> Vec<Offset> {
-        self.open.keys().copied().collect()
+        self.open.iter().map(|(offset, _)| *offset).collect()
     }
 
     /// Ends a job's backoff, and returns whether the job is waiting for a retry. The job stays
     /// open, so it still blocks other jobs with the same key.
     pub(in crate::group) fn retry_now(&mut self, now: Mono, offset: Offset) -> bool {
-        let Some(&State::Waiting { until }) = self.open.get(&offset).map(|open| &open.state) else {
+        let Some((State::Waiting, until)) = self.open.get(&offset).map(|it| (it.state, it.until))
+        else {
             return false;
         };
         if until > now {
-            self.set(offset, State::Waiting { until: now });
+            self.set(offset, State::Waiting, now);
         }
         true
     }
@@ -137,22 +138,22 @@ impl Queue {
 impl Open {
     fn job_state(&self) -> JobState {
         match self.state {
-            State::Out { .. } => JobState::InFlight,
-            State::Waiting { .. } => JobState::Waiting,
+            State::Out => JobState::InFlight,
+            State::Waiting => JobState::Waiting,
             State::Dying { .. } => JobState::DeadLettering,
         }
     }
 
     fn report(&self, now: Mono, id: JobId) -> JobReport {
         let wait_ms = match self.state {
-            State::Waiting { until } => Some(until.saturating_sub(now)),
-            State::Out { .. } | State::Dying { .. } => None,
+            State::Waiting => Some(self.until.saturating_sub(now)),
+            State::Out | State::Dying { .. } => None,
         };
         JobReport {
             id,
             state: self.job_state(),
             attempts: self.attempt,
-            last_error: self.error.as_deref().map(str::to_owned),
+            last_error: self.error().map(str::to_owned),
             wait_ms,
             is_cancelled: self.is_cancelled,
         }

@@ -1,11 +1,12 @@
 //! Redriven copies whose original job a queue replays, as after a reset.
 //!
 //! Such a copy is skipped, but only once the original is finished. Until then it waits, because it
-//! must run if the original's record is deleted first. Waiting copies are not logged: like free
-//! records, they are rediscovered by the scan.
+//! must run if the original's record is deleted first. Waiting copies are not logged: like other
+//! undelivered records, they are rediscovered by the scan.
 
 use super::Queue;
-use super::keys::Keyed;
+use super::backlog::Scanned;
+use super::ready::Kind;
 use crate::ids::Offset;
 use crate::limits::WORK_HELD_MAX;
 use std::ops::Range;
@@ -16,21 +17,22 @@ pub(super) enum Wait {
     /// The copy has its original's key, and keeps its place among that key's records.
     BehindKey,
     /// The copy has not been offered for delivery.
-    Withheld,
+    Withheld(Scanned),
 }
 
 impl Queue {
     /// Adds a copy that the scan found, and whose `original` is a job of this replay.
-    pub(super) fn offer_copy(&mut self, copy: Offset, original: Offset, keyed: Option<Keyed>) {
+    pub(super) fn offer_copy(&mut self, record: Scanned, original: Offset) {
+        let copy = record.offset;
         if self.is_finished(original) {
             self.finish(copy, copy + 1);
         } else if self.copies.len() >= WORK_HELD_MAX {
-            self.offer(copy, keyed);
-        } else if keyed.is_some() {
+            self.offer(record);
+        } else if self.ready.rules().orders(record.key) {
             self.copies.insert((original, copy), Wait::BehindKey);
-            self.offer(copy, keyed);
+            self.offer(record);
         } else {
-            self.copies.insert((original, copy), Wait::Withheld);
+            self.copies.insert((original, copy), Wait::Withheld(record));
         }
     }
 
@@ -39,7 +41,7 @@ impl Queue {
     pub(super) fn skip_copies(&mut self, original: Offset) {
         let mut copies = self.take_copies(original..original + 1);
         while let Some((copy, _)) = copies.pop() {
-            if !self.open.contains_key(&copy) && !self.free.contains_key(&copy) {
+            if !self.open.contains_key(&copy) && !self.ready.contains(Kind::New, copy) {
                 self.finish(copy, copy + 1);
                 copies.extend(self.take_copies(copy..copy + 1));
             }
@@ -50,8 +52,10 @@ impl Queue {
     /// their jobs are closed.
     pub(super) fn release_copies(&mut self, originals: Range<Offset>) {
         for (copy, wait) in self.take_copies(originals) {
-            if wait == Wait::Withheld && !self.is_finished(copy) {
-                self.offer(copy, None);
+            if let Wait::Withheld(record) = wait
+                && !self.is_finished(copy)
+            {
+                self.offer_late(record);
             }
         }
     }
@@ -94,21 +98,17 @@ mod tests {
     }
 
     fn take(queue: &mut Queue) -> Vec<Offset> {
-        let mut terms = Terms {
-            now: 0,
-            ack_wait_ms: 1,
-            deliveries: &mut 0,
+        let terms = Terms {
             horizon_ms: Some(u64::MAX),
+            ..Terms::default()
         };
-        let jobs = queue.take(100, &mut terms);
+        let jobs = queue.take(100, &terms, &mut 0);
         jobs.iter().map(|job| job.offset).collect()
     }
 
     fn after_failover(queue: &Queue, key: Option<u64>) -> Queue {
         let mut successor = Queue::default();
-        for changes in queue.whole(0) {
-            successor.replay(changes, 0);
-        }
+        queue.write_snapshot(0, |changes| successor.replay(changes, 0));
         successor.begin(0, 1);
         scan(&mut successor, key);
         successor
@@ -144,7 +144,7 @@ mod tests {
     fn a_copy_runs_if_a_probe_finds_its_original_missing() {
         let mut queue = after_failover(&scanned(None), None);
         queue.cancel(&[2].into(), &mut Cancellation::default());
-        queue.reset_peek();
+        queue.reset_peek(queue.ready.rules());
         let found = Found {
             next: 3,
             records: vec![(1, None), (2, None)],

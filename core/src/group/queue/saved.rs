@@ -5,37 +5,43 @@ use super::{Open, Queue, State};
 use crate::Mono;
 use crate::backup::{JobRetry, Progress, QUEUE_RANGES_MAX};
 use crate::ids::Offset;
-use crate::limits::{WORK_ATTEMPTS_MAX, WORK_DELAY_MS_MAX, WORK_OPEN_MAX};
+use crate::limits::{WORK_DELAY_MS_MAX, WORK_OPEN_MAX};
 
-/// The maximum total size of the error messages that a backup keeps for one partition, in bytes of
-/// JSON. The limit exists because the partition's data must fit in one request when it is imported.
+/// The maximum total size of the error messages that a backup keeps in one entry, in bytes of
+/// JSON. The limit exists because an entry must fit in one request when it is imported.
 /// It is reached only if the messages contain many JSON escape sequences.
 const ERROR_BYTES_MAX: usize = 8 << 20;
 
 impl Queue {
-    /// Adds the queue's state to `to`, the partition's entry in a backup. A job in flight is saved
-    /// as if its current delivery had not happened, or as finished if it is cancelled.
-    pub(in crate::group) fn export(&self, now: Mono, to: &mut Progress) {
-        to.acknowledged = self.finished_or_cancelled();
-
-        let mut error_bytes = 0;
+    /// Returns the queue's entries in a backup, each a copy of `empty` with a part of its state. A
+    /// job in flight is saved as if its current delivery had not happened, or as finished if it is
+    /// cancelled.
+    pub(in crate::group) fn export(&self, now: Mono, empty: &Progress) -> Vec<Progress> {
+        let mut ranges = self.finished_or_cancelled().into_iter();
         let unfinished = self.open.iter().filter(|(_, open)| !open.is_cancelled);
-        let retries = unfinished.map(|(offset, open)| {
+        let mut retries = unfinished.filter_map(|(offset, open)| {
             let (attempts, wait_ms) = match open.state {
-                State::Out { .. } => (open.attempt.saturating_sub(1), 0),
-                State::Waiting { until } => (open.attempt, until.saturating_sub(now)),
+                State::Out => (open.attempt.saturating_sub(1), 0),
+                State::Waiting => (open.attempt, open.until.saturating_sub(now)),
                 State::Dying { .. } => (open.attempt, 0),
             };
-            let last_error = open.error.as_deref().filter(|text| {
-                error_bytes += serde_json::to_vec(text).expect("plain data").len();
-                error_bytes <= ERROR_BYTES_MAX
-            });
-            JobRetry::new(*offset, attempts, wait_ms, last_error.map(str::to_owned))
+            let last_error = open.error().map(str::to_owned);
+            (attempts > 0 || wait_ms > 0)
+                .then(|| JobRetry::new(*offset, attempts, wait_ms, last_error))
         });
-        to.retries = retries
-            .filter(|retry| retry.attempts > 0 || retry.wait_ms > 0)
-            .take(WORK_OPEN_MAX)
-            .collect();
+
+        let parts = (0..).map(|part| {
+            let mut entry = empty.clone();
+            entry.part = part;
+            entry.acknowledged = ranges.by_ref().take(QUEUE_RANGES_MAX).collect();
+            entry.retries = retries.by_ref().take(WORK_OPEN_MAX).collect();
+            entry.retries.shrink_to_fit();
+            limit_errors(&mut entry.retries);
+            entry
+        });
+        parts
+            .take_while(|it| it.part == 0 || !it.acknowledged.is_empty() || !it.retries.is_empty())
+            .collect()
     }
 
     /// Returns the ranges of offsets from `floor` on that must not be delivered after a restore.
@@ -44,6 +50,7 @@ impl Queue {
         let mut merged = Self {
             floor: self.floor,
             done: self.done.clone(),
+            done_count: self.done_count,
             ..Self::default()
         };
         for (offset, _) in self.open.iter().filter(|(_, open)| open.is_cancelled) {
@@ -51,34 +58,31 @@ impl Queue {
         }
 
         let first = (merged.floor > self.floor).then_some((self.floor, merged.floor));
-        let ranges = first.into_iter().chain(merged.done);
-        ranges.take(QUEUE_RANGES_MAX).collect()
+        let later = merged.done.iter().map(|(from, end)| (*from, *end));
+        first.into_iter().chain(later).collect()
     }
 
     /// Returns whether the backup `saved` has progress that this queue lacks, so that
     /// [`Queue::import`] would change the queue.
     pub(in crate::group) fn lacks(&self, saved: &Progress) -> bool {
-        let is_finished = |(first, end): (Offset, Offset)| {
-            let run = self.done.range(..=first).next_back();
-            end <= self.floor || run.is_some_and(|(_, run_end)| end <= *run_end)
-        };
-        !acknowledged(saved).all(is_finished)
-            || (!self.is_logged()
-                && saved
-                    .retries
-                    .iter()
-                    .any(|retry| !self.is_finished(retry.offset)))
+        acknowledged(saved).any(|(first, end)| self.next_unfinished(first) < end)
+            || saved.retries.iter().any(|retry| self.lacks_retry(retry))
     }
 
-    /// Imports a queue's state from a backup. Jobs that are acknowledged in the backup are marked
-    /// as finished. Attempt counts are imported only if this queue has no stored state yet.
+    /// Once a queue has delivered a job, it is newer than the attempts in any backup.
+    fn lacks_retry(&self, retry: &JobRetry) -> bool {
+        let is_known = self.is_finished(retry.offset) || self.open.contains_key(&retry.offset);
+        self.deliveries == 0 && !is_known
+    }
+
+    /// Imports a queue's state from a backup, whose parts can come in any order. A failed job for
+    /// which there is no memory becomes a new job.
     pub(in crate::group) fn import(&mut self, now: Mono, saved: &Progress) {
-        let is_new = !self.is_logged();
         // A backup does not say which of its finished records were jobs.
         self.history = None;
         // Reset the scan first, to forget the records that wait behind a job with the same key.
         // Otherwise, closing that job below would make the next waiting record ready for delivery.
-        self.reset_peek();
+        self.reset_peek(self.ready.rules());
         for (first, end) in acknowledged(saved) {
             let open: Vec<Offset> = self
                 .open
@@ -88,16 +92,12 @@ impl Queue {
             open.into_iter().for_each(|offset| self.close(offset));
             self.finish(first, end);
         }
-        for retry in saved.retries.iter().filter(|_| is_new) {
-            if !self.is_finished(retry.offset) && !self.open.contains_key(&retry.offset) {
-                let state = State::Waiting {
-                    until: now + retry.wait_ms.min(WORK_DELAY_MS_MAX),
-                };
-                self.open.insert(
-                    retry.offset,
-                    Open::new(0, retry.attempts.min(WORK_ATTEMPTS_MAX), state.clone()),
-                );
-                self.set(retry.offset, state);
+        for retry in &saved.retries {
+            if self.lacks_retry(retry) && !self.is_full() {
+                let job = Open::new(0, retry.attempts, State::Waiting);
+                self.open.insert(retry.offset, job);
+                let until = now + retry.wait_ms.min(WORK_DELAY_MS_MAX);
+                self.set(retry.offset, State::Waiting, until);
                 retry
                     .last_error
                     .iter()
@@ -110,6 +110,16 @@ impl Queue {
         // That is needed because records with the same key are delivered in order even if they are
         // in different partitions.
         self.attached = false;
+    }
+}
+
+fn limit_errors(retries: &mut [JobRetry]) {
+    let mut bytes = 0;
+    for retry in retries {
+        retry.last_error.take_if(|text| {
+            bytes += serde_json::to_vec(text).expect("plain data").len();
+            bytes > ERROR_BYTES_MAX
+        });
     }
 }
 

@@ -1,16 +1,22 @@
 //! Scanning a queue's partition for new records, skipped records, and records that were removed
 //! from the log.
 
-use super::keys::Keyed;
+use super::backlog::{Backlog, Key, Scanned};
+use super::dense::DenseMap;
+use super::ready::{KeyRules, Kind};
 use super::{Queue, State};
 use crate::Mono;
 use crate::group::work::Found;
 use crate::ids::Offset;
-use crate::limits::{WORK_AHEAD_MIN, WORK_HELD_MAX};
+use crate::limits::{
+    WORK_AHEAD_MIN, WORK_HELD_MAX, WORK_OPEN_MAX, WORK_PEEK_RECORDS, WORK_TURNS_MAX,
+};
 
 /// The interval, in milliseconds, between checks that compaction has not removed the records of
 /// failed jobs.
 const PROBE_MS: u64 = 1_000;
+/// The number of finished records that are cheaper to skip with another peek than to read.
+const SKIPPED_MIN: u64 = 1_000;
 
 impl Queue {
     /// Returns the offset from which to continue scanning the partition for jobs. Returns `None` if
@@ -18,18 +24,34 @@ impl Queue {
     /// queue has reached its limit of unfinished jobs, or of records that wait for an earlier
     /// record with the same key.
     pub(in crate::group) fn next_peek(&self) -> Option<Offset> {
-        let wanted = self.free.len() < WORK_AHEAD_MIN || self.has_unknown_keys();
-        (wanted && !self.is_peeking && !self.is_at_limit()).then_some(self.seen)
+        let lacks_jobs = if self.ready.rules().fair {
+            self.ready.count(Kind::New) < WORK_TURNS_MAX
+        } else {
+            self.available() < WORK_AHEAD_MIN || !self.has_new()
+        };
+        let wanted = (lacks_jobs && !self.is_full()) || self.has_unknown_keys();
+        (wanted && !self.is_peeking && !self.holds_back_too_many()).then_some(self.seen)
     }
 
-    fn is_at_limit(&self) -> bool {
-        self.holds_back_too_many() || self.is_full()
+    /// Returns where the next peek can end, because many finished records follow.
+    pub(in crate::group) fn peek_end(&self) -> Option<Offset> {
+        let mut ahead = self.done.range(self.seen + 1..).take(WORK_PEEK_RECORDS);
+        ahead.find_map(|(from, end)| (end - from >= SKIPPED_MIN).then_some(*from))
+    }
+
+    /// Returns whether the queue has reached a size beyond which it needs [`Queue::may_grow`].
+    pub(in crate::group) fn is_large(&self) -> bool {
+        self.has_long_backlog() || self.open.len() >= WORK_OPEN_MAX
+    }
+
+    fn has_long_backlog(&self) -> bool {
+        self.backlog.len() >= WORK_HELD_MAX + self.ready.count(Kind::New)
     }
 
     /// Returns whether the scan has stopped because too many records wait for an earlier record
     /// with the same key.
     pub(in crate::group) fn holds_back_too_many(&self) -> bool {
-        self.held >= WORK_HELD_MAX
+        !self.may_grow && self.has_long_backlog()
     }
 
     /// Returns whether the last request to scan the partition failed.
@@ -39,7 +61,7 @@ impl Queue {
 
     /// Returns whether some open jobs (delivered but not finished) have records that the scan has
     /// not reached yet. The keys of those jobs are unknown.
-    fn has_unknown_keys(&self) -> bool {
+    pub(in crate::group) fn has_unknown_keys(&self) -> bool {
         !self.caught_up && self.open.range(self.seen..).next().is_some()
     }
 
@@ -53,13 +75,13 @@ impl Queue {
     /// In two cases, the result is `u64::MAX` and nothing is held back:
     /// - The scan has reached the end of the log, so it has seen every record from before
     ///   partitions were added.
-    /// - The scan is stalled, and the topic is not known to have gained partitions (`grown` is
-    ///   false).
+    /// - The scan is stalled or can take long, and the topic is not known to have gained partitions
+    ///   (`grown` is false).
     ///
     /// `crowded` means that the coordinator has no memory for more records, which can stall the
     /// scan.
     pub(in crate::group) fn horizon_ms(&self, grown: bool, crowded: bool) -> Option<u64> {
-        let stalled = self.unreachable || self.is_at_limit() || (crowded && self.has_more());
+        let stalled = self.unreachable || self.is_large() || (crowded && self.has_more());
         if self.caught_up || (stalled && !grown) {
             return Some(u64::MAX);
         }
@@ -69,7 +91,7 @@ impl Queue {
     /// Applies the result of a scan request (a peek) that started at offset `from`. If `from` is
     /// not the current scan offset, a previous coordinator sent the request, and the result is
     /// ignored.
-    pub(in crate::group) fn found(&mut self, from: Offset, found: &Found, ordered: bool) {
+    pub(in crate::group) fn found(&mut self, from: Offset, found: &Found, with_keys: bool) {
         self.is_peeking = false;
         if from != self.seen {
             return;
@@ -103,22 +125,25 @@ impl Queue {
 
             // An open job has been delivered but not finished. The coordinator's log does not store
             // its key, so set the key when the scan reaches the job's record.
-            let key = key.filter(|_| ordered);
-            let keyed = key.map(|key| Keyed { key, published_ms });
-            if let Some(open) = self.open.get_mut(offset) {
-                open.key = key;
-                if let Some(key) = key {
-                    self.occupy(key);
-                }
+            let record = Scanned {
+                offset: *offset,
+                key: Key::of(key.filter(|_| with_keys)),
+                published_ms,
+            };
+            if self.open.contains_key(offset) {
+                self.learn_key(*offset, record.key);
             } else if let Some(original) = self.replayed_original(*offset, found) {
-                self.offer_copy(*offset, original, keyed);
+                self.offer_copy(record, original);
             } else {
-                self.offer(*offset, keyed);
+                self.offer(record);
             }
         }
         self.pass_over(next, found.next);
 
         self.seen = self.seen.max(found.next);
+        if found.more {
+            self.seen = self.next_unfinished(self.seen);
+        }
         self.seen_ms = Some(times.fold(published_ms, |newest, (_, ms)| newest.max(*ms)));
         self.begun = true;
     }
@@ -159,9 +184,14 @@ impl Queue {
         !self.attached
     }
 
+    /// Returns whether the scan results are valid under `rules`.
+    pub(in crate::group) fn follows(&self, rules: KeyRules) -> bool {
+        self.attached && self.ready.rules() == rules
+    }
+
     /// Discards all scan results, so that the scan restarts from the first unfinished record. This
     /// is needed after a change that affects which records become jobs, or the order of the jobs.
-    pub(in crate::group) fn reset_peek(&mut self) {
+    pub(in crate::group) fn reset_peek(&mut self, rules: KeyRules) {
         self.is_peeking = false;
         self.at_end = false;
         self.unreachable = false;
@@ -170,12 +200,17 @@ impl Queue {
         self.seen = self.floor;
         self.seen_ms = None;
 
-        self.free.clear();
-        self.keys.clear();
+        self.backlog = Backlog::default();
+        self.open_keys = DenseMap::default();
         self.copies.clear();
         self.touched.clear();
-        self.held = 0;
-        self.open.values_mut().for_each(|open| open.key = None);
+        self.ready.reset(rules);
+        for (_, open) in self.open.iter_mut() {
+            open.key = Key::NONE;
+            if open.state.is_out() {
+                self.ready.add_in_flight(Key::NONE, 1);
+            }
+        }
     }
 
     /// Returns the offset of the next failed job to probe, or `None` if no probe is due. A probe
@@ -188,8 +223,16 @@ impl Queue {
         }
         self.probe.0 = now + PROBE_MS;
         let open = self.open.range(from..).chain(self.open.range(..from));
-        let mut waiting = open.filter(|(_, open)| matches!(open.state, State::Waiting { .. }));
-        waiting.find_map(|(offset, _)| self.successor(*offset).map(|_| *offset))
+        for (checked, (offset, open)) in open.enumerate() {
+            if open.state == State::Waiting && self.successor(*offset).is_some() {
+                return Some(*offset);
+            }
+            if checked == WORK_OPEN_MAX {
+                self.probe.1 = *offset;
+                break;
+            }
+        }
+        None
     }
 
     /// Applies the result of a probe, which reads the partition from offset `from` without a
@@ -204,9 +247,7 @@ impl Queue {
                 .is_ok()
         };
         let open = self.open.range(from..found.next.max(from));
-        let lost = open.filter(|(offset, open)| {
-            matches!(open.state, State::Waiting { .. }) && !exists(offset)
-        });
+        let lost = open.filter(|(offset, open)| open.state == State::Waiting && !exists(offset));
         let lost: Vec<(Offset, u32)> = lost.map(|(offset, open)| (*offset, open.attempt)).collect();
         lost.into_iter()
             .for_each(|(offset, attempts)| self.lose(offset, attempts));
@@ -265,7 +306,7 @@ impl Queue {
         if self.begun {
             let finished = self
                 .done
-                .iter()
+                .range(..start)
                 .map(|(from, end)| (*end).min(start).saturating_sub(*from));
             self.counted.expired += (start - self.floor).saturating_sub(finished.sum());
         }
@@ -277,13 +318,13 @@ impl Queue {
         self.finish(self.floor, start);
         self.release_copies(0..start);
         open.into_iter().for_each(|offset| self.close(offset));
-        self.drop_free_before(start);
+        self.drop_new_before(start);
         debug_assert!(
             self.floor >= start,
             "records below the log start are finished"
         );
         debug_assert!(
-            self.open.range(..start).next().is_none() && self.free.range(..start).next().is_none(),
+            self.open.first_in(..start).is_none(),
             "no job remains below the log start"
         );
         if let Some(history) = &mut self.history {

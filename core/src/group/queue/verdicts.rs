@@ -1,6 +1,7 @@
 //! State changes of jobs that are delivered but not finished. They are caused by timeouts, and by
 //! the outcomes (verdicts) that workers report.
 
+use super::ready::Kind;
 use super::{Open, Queue, State};
 use crate::Mono;
 use crate::group::work::{DeadLetter, DeadLetterOutcome, Receipt, Settings};
@@ -28,11 +29,14 @@ pub(in crate::group) enum Handling<'a> {
     Retry {
         reason: &'a str,
         delay_ms: Option<u64>,
+        may_have_crashed: bool,
     },
     Dead {
         reason: &'a str,
     },
-    Renew,
+    Renew {
+        ack_wait_ms: Option<u64>,
+    },
     Back,
     Snooze {
         delay_ms: u64,
@@ -51,6 +55,22 @@ fn backoff_ms(settings: &Settings, open: &Open) -> u64 {
     let delay_ms = settings.backoff.delay_ms(open.attempt);
     let percent = settings.jitter_percent.min(100);
     delay_ms - part_of(delay_ms * u64::from(percent) / 100, open.delivery)
+}
+
+/// One timeout usually means that a worker was lost, and its jobs may run side by side again. After
+/// that, they are kept apart, so that one that crashes its worker cannot use up the others' attempts.
+fn needs_isolation(settings: &Settings, attempts: u32) -> bool {
+    attempts > 1 || settings.is_last_attempt(attempts + 1)
+}
+
+fn kind_of_retry(settings: &Settings, open: &Open) -> Kind {
+    if !open.alone {
+        Kind::Again
+    } else if needs_isolation(settings, open.attempt) {
+        Kind::Isolated
+    } else {
+        Kind::Alone
+    }
 }
 
 impl Queue {
@@ -85,8 +105,8 @@ impl Queue {
             return false;
         };
         let is_out = match open.state {
-            State::Out { .. } => true,
-            State::Waiting { .. } => false,
+            State::Out => true,
+            State::Waiting => false,
             // The job is being dead-lettered. Accept only `Dead` and `Retry`, because they may be
             // repeats of the failure report that caused the dead-lettering.
             State::Dying { .. } => {
@@ -99,8 +119,10 @@ impl Queue {
             // A renewal extends the job's deadline. It is accepted if the job is in flight, or if
             // its worker timed out and the job is waiting for redelivery. It is ignored if the
             // worker reported a failure or released the job.
-            Handling::Renew if open.may_be_running() => self.renew(now, offset, settings),
-            Handling::Renew => {}
+            Handling::Renew { ack_wait_ms } if open.may_be_running() => {
+                self.renew(now, offset, ack_wait_ms, settings);
+            }
+            Handling::Renew { .. } => {}
             // Any other report shows that the worker has stopped, which is all that a cancelled
             // job waits for.
             _ if open.is_cancelled => self.close(offset),
@@ -112,13 +134,18 @@ impl Queue {
             // The job is no longer in flight and is already waiting for redelivery. This report is
             // therefore a duplicate or arrived too late, and is ignored.
             Handling::Retry { .. } | Handling::Back | Handling::Snooze { .. } if !is_out => {}
-            Handling::Retry { reason, .. } if attempt >= settings.max_attempts => {
+            Handling::Retry { reason, .. } if settings.is_last_attempt(attempt) => {
                 self.give_up(offset, reason, false);
             }
-            Handling::Retry { reason, delay_ms } => {
+            Handling::Retry {
+                reason,
+                delay_ms,
+                may_have_crashed,
+            } => {
                 let until = now + delay_ms.unwrap_or_else(|| backoff_ms(settings, open));
                 self.note_error(offset, reason);
-                self.wait(offset, until, false);
+                let alone = may_have_crashed && needs_isolation(settings, attempt);
+                self.wait(offset, until, alone);
             }
             // The job was released before any worker tried it, so the attempt is not counted and
             // there is no backoff.
@@ -136,7 +163,7 @@ impl Queue {
         true
     }
 
-    fn renew(&mut self, now: Mono, offset: Offset, settings: &Settings) {
+    fn renew(&mut self, now: Mono, offset: Offset, own_ms: Option<u64>, settings: &Settings) {
         let Some(open) = self.open.get_mut(&offset) else {
             return;
         };
@@ -144,9 +171,11 @@ impl Queue {
             open.may_be_running(),
             "only a job that may be running is renewed"
         );
-        open.granted_ms = open.granted_ms.max(settings.ack_wait_ms);
-        let until = now + open.granted_ms;
-        self.set(offset, State::Out { until });
+        if let Some(timeout_ms) = own_ms {
+            open.grant(timeout_ms, true);
+        }
+        let until = now + open.grant_again(settings.ack_wait_ms);
+        self.set(offset, State::Out, until);
     }
 
     fn refund_attempt(&mut self, offset: Offset) {
@@ -181,23 +210,23 @@ impl Queue {
         if let Some(open) = self.open.get_mut(&offset) {
             open.alone = alone;
         }
-        self.set(offset, State::Waiting { until });
+        self.set(offset, State::Waiting, until);
     }
 
     fn give_up(&mut self, offset: Offset, reason: &str, by_worker: bool) {
         debug_assert!(
             self.open
                 .get(&offset)
-                .is_some_and(|open| !matches!(open.state, State::Dying { .. })),
+                .is_some_and(|open| !open.state.is_dying()),
             "dead-lettering starts only for a job that is in flight or waiting"
         );
 
-        self.note_error(offset, reason);
+        self.keep_error(offset, reason);
 
         // The job needs no deadline while its write to the dead-letter topic is in flight. If the
         // write fails, `dead_letter_written` sets the time of the retry.
         let until = Mono::MAX;
-        self.set(offset, State::Dying { by_worker, until });
+        self.set(offset, State::Dying { by_worker }, until);
         self.dying.push(offset);
     }
 
@@ -205,16 +234,13 @@ impl Queue {
     /// available for redelivery. Returns whether any deadline had expired.
     pub(in crate::group) fn pass_time(&mut self, now: Mono, settings: &Settings) -> bool {
         let mut has_expired = false;
-        while let Some((until, offset)) = self
-            .times
-            .first()
-            .copied()
-            .filter(|(until, _)| *until <= now)
+        while let Some((&(until, offset), ())) = self.times.first()
+            && until <= now
         {
             self.times.remove(&(until, offset));
             has_expired = true;
             debug_assert_eq!(
-                self.open.get(&offset).map(|open| open.state.until()),
+                self.open.get(&offset).map(|open| open.until),
                 Some(until),
                 "a timer is the current deadline of an open job"
             );
@@ -223,11 +249,11 @@ impl Queue {
                 continue;
             };
             match open.state {
-                State::Out { .. } if open.is_cancelled => self.close(offset),
-                State::Out { .. } => {
-                    let seconds = open.granted_ms as f64 / 1_000.0;
+                State::Out if open.is_cancelled => self.close(offset),
+                State::Out => {
+                    let seconds = f64::from(open.granted_ms) / 1_000.0;
                     let reason = format!("no worker acknowledged the record within {seconds} s");
-                    if open.attempt >= settings.max_attempts {
+                    if settings.is_last_attempt(open.attempt) {
                         self.give_up(offset, &reason, false);
                     } else {
                         // Add up to a quarter, so that jobs that timed out together are not
@@ -238,13 +264,9 @@ impl Queue {
                         self.wait(offset, until, true);
                     }
                 }
-                State::Waiting { .. } => {
-                    let due = if open.alone {
-                        &mut self.alone
-                    } else {
-                        &mut self.again
-                    };
-                    due.insert(offset);
+                State::Waiting => {
+                    self.ready
+                        .insert(kind_of_retry(settings, open), offset, open.key)
                 }
                 State::Dying { .. } => self.dying.push(offset),
             }
@@ -260,7 +282,7 @@ impl Queue {
             let Some(open) = self.open.get(&offset) else {
                 continue;
             };
-            let State::Dying { by_worker, .. } = open.state else {
+            let State::Dying { by_worker } = open.state else {
                 continue;
             };
 
@@ -268,7 +290,7 @@ impl Queue {
                 offset,
                 delivery: open.delivery,
                 attempts: open.attempt,
-                reason: open.error.as_deref().unwrap_or_default().to_owned(),
+                reason: open.error().unwrap_or_default().to_owned(),
                 by_worker,
                 successor: self.successor(offset),
             });
@@ -290,7 +312,7 @@ impl Queue {
         let Some(open) = open.filter(|open| open.delivery == dead_letter.delivery) else {
             return;
         };
-        let State::Dying { by_worker, .. } = open.state else {
+        let State::Dying { by_worker } = open.state else {
             return;
         };
 
@@ -306,7 +328,7 @@ impl Queue {
             }
             DeadLetterOutcome::Later => {
                 let until = now + WORK_DEAD_LETTER_RETRY_MS;
-                self.set(offset, State::Dying { by_worker, until });
+                self.set(offset, State::Dying { by_worker }, until);
             }
             DeadLetterOutcome::Never => self.wait(offset, now + settings.backoff.max_ms, false),
         }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Settings {
-    /// The number of failed attempts after which a job is dead-lettered.
+    /// The number of failed attempts after which a job is dead-lettered. 0 means no limit.
     pub max_attempts: u32,
     /// How long a worker has to report the outcome of a job, in milliseconds.
     pub ack_wait_ms: u64,
@@ -27,6 +27,12 @@ pub struct Settings {
     pub dead_letter_principal: Option<Identity>,
     /// Whether records with the same key are processed one at a time.
     pub ordered: bool,
+    /// Whether keys take turns.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub fair: bool,
+    /// The maximum number of jobs in flight for one key in one partition. 0 means no limit.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub max_in_flight_per_key: u32,
     /// Whether the group was configured to start at the end of the topic, skipping the records that
     /// already existed.
     pub from_end: bool,
@@ -94,6 +100,8 @@ impl Default for Settings {
             dead_letter_topic: None,
             dead_letter_principal: None,
             ordered: true,
+            fair: false,
+            max_in_flight_per_key: 0,
             from_end: false,
             filter: vec![],
             dead_letters: DeadLetterMode::Own,
@@ -131,6 +139,10 @@ pub struct SettingsChange {
     pub backoff_jitter_percent: Option<u32>,
     pub rate_limit: Option<u32>,
     pub rate_period_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fair: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_in_flight_per_key: Option<u32>,
 }
 
 /// Copies each plain setting between a request, a change, its field of [`Settings`] and a status.
@@ -183,6 +195,8 @@ plain_settings! {
     backoff_jitter_percent => jitter_percent;
     rate_limit => rate.jobs;
     rate_period_ms => rate.period_ms;
+    fair => fair;
+    max_in_flight_per_key => max_in_flight_per_key;
 }
 
 impl SettingsChange {
@@ -249,6 +263,11 @@ pub enum Begin {
 }
 
 impl Settings {
+    /// Returns whether a job is dead-lettered if this attempt fails.
+    pub(crate) fn is_last_attempt(&self, attempt: u32) -> bool {
+        self.max_attempts > 0 && attempt >= self.max_attempts
+    }
+
     /// Returns the settings with `change` applied.
     #[must_use]
     pub fn changed(mut self, change: SettingsChange) -> Self {
@@ -288,12 +307,13 @@ mod tests {
             "max_attempts": 2, "ack_wait_ms": 3000, "ordered": false, "dead_letters": "all",
             "paused": true, "max_in_flight": 4, "backoff_initial_ms": 5, "backoff_multiplier": 6,
             "backoff_max_ms": 7, "backoff_jitter_percent": 8, "rate_limit": 9, "rate_period_ms": 10,
+            "fair": true, "max_in_flight_per_key": 11,
         });
         let stored = json!({
             "max_attempts": 2, "ack_wait_ms": 3000, "ordered": false, "from_end": false,
             "dead_letters": "all", "paused": true, "max_in_flight": 4, "jitter_percent": 8,
             "backoff": {"initial_ms": 5, "multiplier": 6, "max_ms": 7},
-            "rate": {"jobs": 9, "period_ms": 10},
+            "rate": {"jobs": 9, "period_ms": 10}, "fair": true, "max_in_flight_per_key": 11,
         });
         let request: WorkSettings = from_value(request).unwrap();
         let change = SettingsChange::plain_of(&request).then(SettingsChange::default());

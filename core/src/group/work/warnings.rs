@@ -18,6 +18,11 @@ pub fn of_settings(settings: &Settings) -> Vec<String> {
             backoff.initial_ms, backoff.max_ms
         ));
     }
+    if settings.ordered && settings.max_in_flight_per_key > 1 {
+        let text = "the limit per key has no effect, because an ordered queue runs one job of a key \
+            at a time: turn ordering off";
+        warnings.push(text.to_owned());
+    }
     if settings.rate.jobs == 0 && settings.rate.period_ms != WORK_RATE_PERIOD_MS_DEFAULT {
         warnings.push("the rate period has no effect, because the rate limit is 0".to_owned());
     }
@@ -116,6 +121,11 @@ fn not_retroactive(queue: &WorkingOn, change: &SettingsChange) -> Vec<String> {
             new.backoff != old.backoff,
             counts.waiting,
             "waiting job(s) keep their current delay: retry them to end it",
+        ),
+        (
+            new.ordered && !old.ordered,
+            counts.out + counts.waiting,
+            "open job(s) stay unordered among themselves",
         ),
         (
             new.filter != old.filter,

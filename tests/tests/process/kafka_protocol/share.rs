@@ -13,7 +13,7 @@ use pubsub_tests::http::{Content, Http};
 use pubsub_tests::kafka::Connection;
 use pubsub_tests::kafka::client::{Client, Target};
 use pubsub_tests::kafka::share::{
-    ACCEPT, Fetched, REJECT, RELEASE, RENEW, ShareFetch, read_code, write_partition,
+    ACCEPT, Fetched, REJECT, RELEASE, RENEW, ShareFetch, member_of, read_code, write_partition,
 };
 use serde_json::json;
 use std::process::Stdio;
@@ -129,12 +129,13 @@ impl Consumer {
     async fn acknowledge(&mut self, acks: &[(i64, u8)]) -> i16 {
         let (group, id, epoch) = (&self.group, self.id, self.session_epoch);
         self.session_epoch += 1;
+        let member = member_of(&self.kafka).unwrap();
         let renews = acks.iter().any(|(_, kind)| *kind == RENEW);
         let response = exchange(
             &mut self.kafka,
             (Api::ShareAcknowledge, 2),
             |to| {
-                to.string(group).string("member").i32(epoch);
+                to.string(group).string(&member).i32(epoch);
                 write_partition(to.i8(renews.into()), (id, 0), acks);
                 to
             },

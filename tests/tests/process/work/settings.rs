@@ -158,3 +158,26 @@ async fn a_topic_whose_name_leaves_no_room_for_dead_letters_is_worked_on_once_th
         .expect(200);
     group.finishes(0).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_take_or_a_renewal_sets_the_timeout_of_its_delivery() {
+    let cluster = CLUSTER.get().await;
+    let topic = Topic::create(&cluster, 1, &unique("work"), "rf=3").await;
+    let group = Group::of(&topic);
+    group
+        .set(json!({"ack_wait_ms": 3_600_000, "backoff_initial_ms": 0}))
+        .await;
+    publish(&topic, 1).await;
+
+    let take = |ms: u64| group.send(2, "POST", "/take", json!({"ack_wait_ms": ms}));
+    take(999).await.expect(422);
+    assert_eq!(take(1_000).await.expect(200)["ack_wait_ms"], 1_000);
+    let second = group.take(3, 1, 15_000).await;
+    assert_eq!(second["ack_wait_ms"], 3_600_000);
+
+    for (outcome, status) in [("done", 422), ("renew", 200)] {
+        let body = json!({outcome: receipts(&second), "ack_wait_ms": 1_000});
+        group.ack(1, body).await.expect(status);
+    }
+    assert_eq!(group.take(1, 1, 15_000).await["records"][0]["attempt"], 3);
+}

@@ -19,7 +19,7 @@ use pubsub_core::group::kafka::share::session::{self, Fetch, Refusal, Request};
 use pubsub_core::group::selectors::{
     Candidate, Operation, SelectorReply, TakeAny, WorkedAny, digest,
 };
-use pubsub_core::group::work::{Take, Verdicts, Worked};
+use pubsub_core::group::work::{Take, Verdicts, Worked, hash_of_key};
 use pubsub_core::group::{Reader, requests};
 use pubsub_core::ids::{GroupId, TopicId, TopicPartition};
 use pubsub_core::limits::{POLL_BYTES_MAX, POLL_WAIT_MS_MAX};
@@ -135,7 +135,7 @@ async fn exchange(
     served.lock_ms = session.state.lock_ms();
 
     if request.closes_session() {
-        session.release().await;
+        session.release(false).await;
         *slot = None;
     } else if !session.reserve(0) {
         *slot = None;
@@ -147,6 +147,8 @@ async fn exchange(
 struct ShareConsumer {
     service: Service,
     group: GroupId,
+    /// The hash of the member id, which the consumer's sessions at all brokers share.
+    worker: u64,
     state: session::ShareSession,
     /// The session's topics that are known to have a queue.
     started: BTreeSet<TopicId>,
@@ -158,7 +160,7 @@ impl Drop for ShareConsumer {
     fn drop(&mut self) {
         // Without a runtime the broker is stopping, and the locks expire instead.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(self.release());
+            runtime.spawn(self.release(true));
         }
     }
 }
@@ -172,6 +174,7 @@ impl ShareConsumer {
         Ok(Self {
             service: service.clone(),
             group,
+            worker: hash_of_key(request.member.as_bytes()),
             state,
             started: BTreeSet::new(),
             opened: Instant::now(),
@@ -396,6 +399,8 @@ impl ShareConsumer {
                 take: Take {
                     records_max,
                     wait_ms,
+                    ack_wait_ms: None,
+                    worker: Some(self.worker),
                 },
             });
             let reader = Reader::Group(self.group.clone());
@@ -472,13 +477,14 @@ impl ShareConsumer {
 
     /// Releases all held records. Their deliveries count, because a record may have crashed the
     /// consumer.
-    fn release(&mut self) -> impl Future<Output = ()> + Send + use<> {
+    fn release(&mut self, may_have_crashed: bool) -> impl Future<Output = ()> + Send + use<> {
         let held = self.state.release(self.now());
         let (service, group) = (self.service.clone(), self.group.clone());
         async move {
             for (topic, retry) in held {
                 let verdicts = Verdicts {
                     retry,
+                    may_have_crashed,
                     reason: Some(CLOSED.to_owned()),
                     ..Verdicts::default()
                 };

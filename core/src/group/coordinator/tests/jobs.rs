@@ -244,6 +244,7 @@ impl Site {
             Some(Take {
                 records_max,
                 wait_ms: 0,
+                ..Take::default()
             }),
         );
         worked

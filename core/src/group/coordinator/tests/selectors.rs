@@ -117,6 +117,7 @@ impl Site {
             take: Take {
                 records_max: 1,
                 wait_ms: 0,
+                ..Take::default()
             },
         };
         self.send(request("jobs.*", Operation::Take(take)))

@@ -38,6 +38,10 @@ struct Shop {
     ended: BTreeMap<u64, Vec<u64>>,
     /// Whether fault injection is turned off.
     calm: bool,
+    /// Whether the broker lends memory to the coordinator.
+    has_memory: bool,
+    /// The number of records that peeks have returned.
+    scanned: usize,
     settings: Settings,
     next: u64,
     /// The coordinator's most recent request to read the partition (a peek), if that request is
@@ -63,6 +67,8 @@ impl Shop {
             dead: BTreeMap::new(),
             ended: BTreeMap::new(),
             calm: true,
+            has_memory: false,
+            scanned: 0,
             settings: Settings::default(),
             next: 0,
             waiting: None,
@@ -80,6 +86,9 @@ impl Shop {
                 .replay(key, value.as_deref(), self.now - written);
         }
         self.groups.begin(self.now);
+        if self.has_memory {
+            Groups::share_memory(&mut [&mut self.groups]);
+        }
     }
 
     fn step(&mut self, input: Input) {
@@ -116,6 +125,7 @@ impl Shop {
                     Action::Reply { ticket, result } => drop(self.replies.insert(ticket, result)),
                     Action::Peek(peek) => {
                         let found = (self.calm || !self.rng.chance(10)).then(|| self.peek(&peek));
+                        self.scanned += found.as_ref().map_or(0, |it| it.records.len());
                         // If the read would have to wait for new records, keep it in `waiting` so
                         // that it can be completed later. Otherwise complete it immediately.
                         if found
@@ -177,6 +187,7 @@ impl Shop {
         };
         let from = peek.from;
         let next = (from + if end > 100 { 2_000 } else { 7 }).min(end);
+        let next = next.min(peek.until.unwrap_or(end));
         let records = (from..next)
             .map(|offset| (offset, self.keys[usize::try_from(offset).unwrap()]))
             .collect();
@@ -259,6 +270,7 @@ impl Shop {
         let take = Take {
             records_max: most,
             wait_ms: 0,
+            ..Take::default()
         };
         let worked = match self.ask(Verdicts::default(), Some(take)) {
             Some(Ok(worked)) => worked,
@@ -425,6 +437,10 @@ fn run(seed: u64, weakened: &[Weakening]) -> Result<(), Broken> {
         shop.request(commit(None, None, 4)).unwrap();
         shop.finished.extend(0..=4);
     }
+    shop.configure(SettingsChange {
+        fair: Some(rng.chance(50)),
+        ..SettingsChange::default()
+    });
     shop.live()
 }
 

@@ -136,8 +136,9 @@ impl Work {
         let partitions = selected.last_key_value().map_or(0, |(last, _)| last + 1);
         self.add_queues(id, partitions, positions);
 
+        let may_grow = self.may_grow(&id.group);
         let queues = &mut self.topics.entry(id.clone()).or_default().queues;
-        if !has_room(queues, &selected) {
+        if !may_grow && !has_room(queues, &selected) {
             return Ok(None);
         }
 

@@ -9,16 +9,17 @@ use crate::group::records;
 use crate::group::work::{Settings, SettingsChange};
 
 impl Work {
-    /// Adds the job states of one partition to `progress`, which is that partition's entry in a
-    /// backup. Does nothing if the partition has no queue.
+    /// Returns a partition's entries in a backup: `progress`, with the jobs of its queue if it has
+    /// one.
     pub(in crate::group::coordinator) fn export(
         &self,
         now: Mono,
         id: &QueueId,
-        progress: &mut Progress,
-    ) {
-        if let Some(queue) = self.queue(id, progress.partition) {
-            queue.export(now, progress);
+        progress: Progress,
+    ) -> Vec<Progress> {
+        match self.queue(id, progress.partition) {
+            Some(queue) => queue.export(now, &progress),
+            None => vec![progress],
         }
     }
 
@@ -45,11 +46,13 @@ impl Work {
         committed: Option<i64>,
         saved: &Progress,
     ) {
+        let may_grow = self.may_grow(&id.group);
         let topic = self.topics.entry(id.clone()).or_default();
         let queue = topic
             .queues
             .entry(saved.partition)
             .or_insert_with(|| Queue::behind(committed));
+        queue.may_grow = may_grow;
         queue.import(now, saved);
         self.changed.insert((id.clone(), saved.partition));
     }

@@ -3,13 +3,14 @@
 //! Workers with the same topics share one *selection*, which the topics count as a single waiting
 //! worker. An idle worker therefore costs the same, however many topics it waits for.
 
-use super::topic::{FIRST_PEEK_MS, Topic};
+use super::topic::{FIRST_PEEK_MS, Topic, Wanted};
 use super::{NEWEST_MS, QueueId, Work};
 use crate::Mono;
 use crate::control::Ticket;
 use crate::control::image::Image;
 use crate::group::coordinator::Action;
 use crate::group::coordinator::round::Round;
+use crate::group::queue::Holding;
 use crate::group::selectors::{Candidate, LeftOut, SelectorReply, WorkedAny};
 use crate::group::work::{Take, WaitingFor, Worked};
 use crate::group::{GroupError, GroupReply};
@@ -58,7 +59,7 @@ pub(in crate::group::coordinator) struct Admitted {
 #[derive(Clone, Copy, Debug)]
 struct Waiting {
     ticket: Ticket,
-    jobs_max: usize,
+    take: Take,
     since: Mono,
     until: Mono,
     /// The value of [`Work::checks`] when the worker arrived.
@@ -142,7 +143,7 @@ impl Work {
         self.takers += 1;
         selection.workers.push_back(Waiting {
             ticket,
-            jobs_max: usize::try_from(take.records_max.max(1)).unwrap_or(usize::MAX),
+            take,
             since: now,
             until: now + take.wait_ms.clamp(NEWEST_MS, WORK_WAIT_MS_MAX),
             arrival: self.checks,
@@ -246,16 +247,19 @@ impl Work {
         next: &mut Round,
         actions: &mut Vec<Action>,
     ) {
-        while let Some(worker) = selection.workers.front().copied() {
+        let mut passed = 0;
+        while let Some(worker) = selection.workers.get(passed).copied() {
             let Some((id, worked)) = self.take_any(now, group, selection, worker, actions) else {
-                // A job of a later topic that appears from now on needs a new check.
-                if selection.awaited.is_empty() {
-                    selection.check = None;
+                if selection.awaited.is_empty()
+                    && self.held_by(group, selection, worker) != Holding::Nothing
+                {
+                    passed += 1;
+                    continue;
                 }
-                return;
+                break;
             };
 
-            selection.workers.pop_front();
+            selection.workers.remove(passed);
             self.takers -= 1;
             for (receipt, _) in &worked.taken {
                 self.changed.insert((id.clone(), receipt.partition));
@@ -265,6 +269,18 @@ impl Work {
             // Resume the topic's scan now. A topic that is not being scanned counts as exhausted.
             self.serve_topic(now, &id, next, actions);
         }
+
+        // A job of a later topic that appears from now on needs a new check.
+        if selection.awaited.is_empty() {
+            selection.check = None;
+        }
+    }
+
+    /// Returns what a worker holds in all of its topics.
+    fn held_by(&self, group: &GroupId, selection: &Selection, worker: Waiting) -> Holding {
+        let topics = self.topics_of(group, selection);
+        let held = topics.map(|(.., topic)| topic.held_by(worker.take));
+        held.max().unwrap_or_default()
     }
 
     /// Reserves the jobs of one topic for `worker`: the one with the lowest rank, and among those
@@ -299,9 +315,15 @@ impl Work {
 
             let id = QueueId::new(group, topic);
             let conditions = self.scan_conditions(&id);
+            let wanted = Wanted {
+                take: worker.take,
+                only: selection.admitted.only.get(&id.topic),
+                holding: match self.topics.get(&id)?.has_suspects() {
+                    true => self.held_by(group, selection, worker),
+                    false => Holding::Nothing,
+                },
+            };
             let topic = self.topics.get_mut(&id)?;
-            let only = selection.admitted.only.get(&id.topic);
-            let wanted = (worker.jobs_max, only);
             let worked = topic.reserve(now, wanted, conditions, &mut self.deliveries);
             if !worked.taken.is_empty() {
                 return Some((id, worked));

@@ -3,12 +3,34 @@
 
 use super::topic::Topic;
 use super::{QueueId, Work};
+use crate::feature::Feature;
 use crate::group::queue::Queue;
 use crate::ids::{GroupId, TopicId};
 use crate::limits::{INBOX_MAX, WORK_WEIGHT_MAX};
 use crate::pool;
 use crate::wire::tenants::Tenant;
+use std::collections::BTreeSet;
 use uuid::Uuid;
+
+/// How much memory a coordinator's queues had left at the last check.
+#[derive(Debug, Default)]
+pub(super) struct Memory {
+    used: usize,
+    /// The entries that the broker lends to this coordinator, beyond [`WORK_WEIGHT_MAX`].
+    lent: usize,
+    /// Who has used up the lent entries. Large queues stop growing there, which leaves the
+    /// coordinator's own entries to the small ones.
+    of_lent: Shortage,
+    /// Who has used up all entries.
+    of_all: Shortage,
+}
+
+#[derive(Debug, Default)]
+struct Shortage {
+    is_general: bool,
+    /// The tenants that have reached their share.
+    tenants: BTreeSet<String>,
+}
 
 impl Work {
     pub(in crate::group::coordinator) fn waiting_workers(&self) -> usize {
@@ -17,7 +39,33 @@ impl Work {
 
     /// Returns the number of entries that all queues keep in memory.
     pub(in crate::group::coordinator) fn weight(&self) -> usize {
-        self.topics.values().map(weight).sum()
+        self.topics.values().map(Topic::weight).sum()
+    }
+
+    pub(in crate::group::coordinator) fn weight_max(&self) -> usize {
+        WORK_WEIGHT_MAX + self.memory.lent
+    }
+
+    /// Returns how many of the broker's shared entries were in use here at the last check.
+    pub(in crate::group::coordinator) fn borrowed(&self) -> usize {
+        self.memory.used.saturating_sub(WORK_WEIGHT_MAX)
+    }
+
+    pub(in crate::group::coordinator) fn allows_large_queues(&self) -> bool {
+        let image = self.image.as_ref();
+        image.is_none_or(|image| image.has(Feature::LargeQueues))
+    }
+
+    pub(in crate::group::coordinator) fn has_large_queues(&self) -> bool {
+        let mut queues = self.topics.values().flat_map(|it| it.queues.values());
+        self.borrowed() > 0 || queues.any(Queue::is_large)
+    }
+
+    pub(in crate::group::coordinator) fn lend(&mut self, entries: usize) {
+        if self.allows_large_queues() && entries != self.memory.lent {
+            self.memory.lent = entries;
+            self.check_memory();
+        }
     }
 
     /// Returns whether one more worker of `group` may wait for jobs.
@@ -50,28 +98,44 @@ impl Work {
 
     /// Determines which queues must save memory until the next check.
     pub(super) fn check_memory(&mut self) {
-        let used = self.weight();
-        self.is_memory_full = used > WORK_WEIGHT_MAX;
+        self.memory.used = self.weight();
+        self.memory.of_lent = self.shortage(self.memory.lent);
+        self.memory.of_all = self.shortage(self.weight_max());
+    }
 
-        self.tenants_out_of_memory.clear();
+    fn shortage(&self, limit: usize) -> Shortage {
+        let used = self.memory.used;
+        let mut tenants = BTreeSet::new();
         let image = self.image.as_ref();
-        if image.is_some_and(|image| pool::is_contended(WORK_WEIGHT_MAX, used, &image.tenants)) {
+        if image.is_some_and(|image| pool::is_contended(limit, used, &image.tenants)) {
             let parts = self
                 .topics
                 .iter()
-                .map(|(id, topic)| (self.tenant_of(&id.group), weight(topic)));
-            let tenants = pool::tenants_at_share(WORK_WEIGHT_MAX, parts);
-            self.tenants_out_of_memory = tenants.into_iter().map(str::to_owned).collect();
+                .map(|(id, topic)| (self.tenant_of(&id.group), topic.weight()));
+            tenants = pool::tenants_at_share(limit, parts);
         }
+        Shortage {
+            is_general: used > limit,
+            tenants: tenants.into_iter().map(str::to_owned).collect(),
+        }
+    }
+
+    /// Returns whether a group's queues may exceed the sizes that every partition can reach.
+    pub(super) fn may_grow(&self, group: &GroupId) -> bool {
+        self.memory.lent > 0 && !self.is_affected(group, &self.memory.of_lent)
     }
 
     /// Returns whether a group's queues had to save memory at the last check.
     pub(super) fn is_out_of_memory(&self, group: &GroupId) -> bool {
+        self.is_affected(group, &self.memory.of_all)
+    }
+
+    fn is_affected(&self, group: &GroupId, shortage: &Shortage) -> bool {
         match self.tenant_of(group) {
             Some((name, tenant)) if tenant.quotas.pool_percent.is_some() => {
-                self.tenants_out_of_memory.contains(name)
+                shortage.tenants.contains(name)
             }
-            _ => self.is_memory_full,
+            _ => shortage.is_general,
         }
     }
 
@@ -85,10 +149,6 @@ impl Work {
     }
 }
 
-fn weight(topic: &Topic) -> usize {
-    topic.queues.values().map(Queue::weight).sum()
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -96,6 +156,7 @@ mod tests {
     use super::*;
     use crate::control::Ticket;
     use crate::control::image::Image;
+    use crate::group::work::Take;
     use crate::ids::{ClusterId, ControllerEpoch};
     use std::collections::BTreeMap;
     use std::sync::Arc;
@@ -125,7 +186,7 @@ mod tests {
         let mut work = with_tenants();
         assert!(!work.is_out_of_memory(&group("c.first")));
 
-        work.is_memory_full = true;
+        work.memory.of_all.is_general = true;
         assert!(work.is_out_of_memory(&group("c.first")));
     }
 
@@ -137,7 +198,7 @@ mod tests {
             let topic = work.topics.entry(id.clone()).or_default();
             topic.takers.push_back(Taker {
                 ticket: Ticket(1),
-                jobs_max: 1,
+                take: Take::default(),
                 since: 0,
                 until: 1,
                 refused: Vec::new(),

@@ -8,21 +8,28 @@ use super::QueueId;
 use super::pacer::Pacer;
 use crate::Mono;
 use crate::control::Ticket;
-use crate::group::queue::{Handed, KeyOrder, Queue, Terms};
+use crate::group::queue::{Handed, Holding, KeyOrder, KeyRules, Queue, Terms};
 use crate::group::work::dead_letters::DeadLetterMode;
-use crate::group::work::{DeadLetter, Peek, Purpose, Receipt, Settings, Worked};
+use crate::group::work::{DeadLetter, Peek, Purpose, Receipt, Settings, Take, Worked};
 use crate::ids::TopicPartition;
-use crate::limits::WORK_WAIT_MS_MAX;
+use crate::limits::{WORK_ENTRY_BYTES, WORK_WAIT_MS_MAX};
 use ends::Frontier;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 
 /// While the coordinator is still scanning a partition for jobs, a take request may wait longer
 /// than its own timeout. This is the limit for that wait, in milliseconds from the start of the
 /// request.
 pub(super) const FIRST_PEEK_MS: u64 = 1_000;
 
-/// How many jobs a worker takes at most, and from which partitions if not from all.
-type Wanted<'a> = (usize, Option<&'a BTreeSet<u32>>);
+/// Which jobs a worker can get.
+#[derive(Clone, Copy)]
+pub(super) struct Wanted<'a> {
+    pub(super) take: Take,
+    /// The partitions to take from, if not all.
+    pub(super) only: Option<&'a BTreeSet<u32>>,
+    pub(super) holding: Holding,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Topic {
@@ -52,7 +59,7 @@ pub(super) struct Topic {
 #[derive(Debug)]
 pub(super) struct Taker {
     pub(super) ticket: Ticket,
-    pub(super) jobs_max: usize,
+    pub(super) take: Take,
     pub(super) since: Mono,
     pub(super) until: Mono,
     /// The receipts in the worker's request that were rejected. They are kept here until they can
@@ -73,18 +80,21 @@ pub(super) struct ScanConditions {
 }
 
 impl Topic {
-    /// Decides which records are free, meaning ready for their first delivery. Call this after any
+    /// Decides which records are ready for their first delivery. Call this after any
     /// change to the queues and before [`Topic::deliver`].
     pub(super) fn settle(&mut self, scans: &mut u64) {
         // Adding a partition changes which partition some keys map to. In that case, restart the
         // scan for jobs in all partitions, so that a key's older records are found before its newer
         // ones are delivered.
-        if self.scan == 0 || self.queues.values().any(Queue::is_new) {
+        let rules = KeyRules::of(&self.settings);
+        if self.scan == 0 || !self.queues.values().all(|queue| queue.follows(rules)) {
             *scans += 1;
             self.scan = *scans;
             self.order = KeyOrder::default();
             self.frontiers.clear();
-            self.queues.values_mut().for_each(Queue::reset_peek);
+            for queue in self.queues.values_mut() {
+                queue.reset_peek(rules);
+            }
         }
         self.order.settle(&mut self.queues);
     }
@@ -117,25 +127,30 @@ impl Topic {
         self.pacer.pass_time(now, self.settings.rate);
 
         let mut served = Vec::new();
-        while let Some(taker) = self.takers.pop_front() {
-            let taken = self.take(now, (taker.jobs_max, None), conditions, deliveries);
-            if taken.is_empty() {
-                self.takers.push_front(taker);
+        let mut passed = 0;
+        while let Some(&Taker { take, .. }) = self.takers.get(passed) {
+            let wanted = Wanted {
+                take,
+                only: None,
+                holding: self.held_by(take),
+            };
+            let worked = self.reserve(now, wanted, conditions, deliveries);
+            if !worked.taken.is_empty()
+                && let Some(Taker {
+                    ticket, refused, ..
+                }) = self.takers.remove(passed)
+            {
+                served.push((ticket, Worked { refused, ..worked }));
+            } else if wanted.holding != Holding::Nothing && self.has_suspects() {
+                passed += 1;
+            } else {
                 break;
             }
-
-            let worked = Worked {
-                taken,
-                refused: taker.refused,
-                ack_wait_ms: self.settings.ack_wait_ms,
-                ..Worked::default()
-            };
-            served.push((taker.ticket, worked));
         }
         served
     }
 
-    /// Reserves jobs for a worker that waits for several topics.
+    /// Reserves jobs for one worker, as far as the group's settings allow.
     pub(super) fn reserve(
         &mut self,
         now: Mono,
@@ -144,11 +159,53 @@ impl Topic {
         deliveries: &mut u64,
     ) -> Worked {
         self.pacer.pass_time(now, self.settings.rate);
+        let take = wanted.take;
+        let terms = Terms {
+            now,
+            ack_wait_ms: take.ack_wait_ms.unwrap_or(self.settings.ack_wait_ms),
+            has_own_timeout: take.ack_wait_ms.is_some(),
+            worker: take.worker,
+            holding: wanted.holding,
+            horizon_ms: self.horizon_ms(conditions),
+        };
+
+        let capacity = self.capacity();
+        let requested = usize::try_from(take.records_max.max(1)).unwrap_or(usize::MAX);
+        let taken = match requested.min(capacity.unwrap_or(usize::MAX)) {
+            0 => Vec::new(),
+            jobs_max => self.take_in_turn(jobs_max, wanted.only, &terms, deliveries),
+        };
+        self.pacer.count(taken.len(), self.settings.rate);
+
+        // Partitions that share a limit or take turns must be served equally often. Start the next
+        // take after the partition that was just served. Advancing the start by only one would
+        // favor a partition that follows several empty partitions.
+        if (capacity.is_some() || self.settings.fair)
+            && let Some((receipt, _)) = taken.last()
+        {
+            self.turn = receipt.partition;
+        }
         Worked {
-            taken: self.take(now, wanted, conditions, deliveries),
-            ack_wait_ms: self.settings.ack_wait_ms,
+            taken,
+            ack_wait_ms: terms.ack_wait_ms,
             ..Worked::default()
         }
+    }
+
+    /// Returns whether a job is ready that not every worker may get.
+    pub(super) fn has_suspects(&self) -> bool {
+        self.queues.values().any(Queue::has_suspects)
+    }
+
+    pub(super) fn held_by(&self, take: Take) -> Holding {
+        let held = |worker| self.queues.values().map(|it| it.held_by(worker)).max();
+        take.worker.and_then(held).unwrap_or_default()
+    }
+
+    /// Returns the topic's use of the coordinator's memory, in entries.
+    pub(super) fn weight(&self) -> usize {
+        let queues: usize = self.queues.values().map(Queue::bytes).sum();
+        (queues + self.order.bytes()).div_ceil(WORK_ENTRY_BYTES)
     }
 
     /// Returns whether a job is ready and the settings allow its delivery. The order of keys or the
@@ -180,54 +237,31 @@ impl Topic {
             .any(|queue| queue.is_peeking && !queue.at_end)
     }
 
-    /// Takes up to `jobs_max` jobs, as far as the group's settings allow.
-    fn take(
-        &mut self,
-        now: Mono,
-        (jobs_max, only): Wanted<'_>,
-        conditions: ScanConditions,
-        deliveries: &mut u64,
-    ) -> Vec<(Receipt, u32)> {
-        match self.capacity() {
-            None => self.take_in_turn(now, (jobs_max, only), conditions, deliveries),
-            Some(0) => vec![],
-            Some(capacity) => {
-                let wanted = (jobs_max.min(capacity), only);
-                let taken = self.take_in_turn(now, wanted, conditions, deliveries);
-                debug_assert!(
-                    taken.len() <= capacity,
-                    "a take stays within the rate and in-flight limits"
-                );
-                self.pacer.count(taken.len(), self.settings.rate);
-
-                // All partitions share the limits, so they must be served equally often. Start the
-                // next take after the partition that was just served. Advancing the start by only
-                // one would favor a partition that follows several empty partitions.
-                if let Some((receipt, _)) = taken.last() {
-                    self.turn = receipt.partition;
-                }
-                taken
-            }
-        }
-    }
-
-    /// Takes up to `jobs_max` jobs from the partitions in round-robin order.
+    /// Takes up to `jobs_max` jobs from the partitions in round-robin order. In a fair queue, each
+    /// job comes from the partition whose next key has the fewest jobs in flight.
     fn take_in_turn(
         &mut self,
-        now: Mono,
-        (jobs_max, only): Wanted<'_>,
-        conditions: ScanConditions,
+        jobs_max: usize,
+        only: Option<&BTreeSet<u32>>,
+        terms: &Terms,
         deliveries: &mut u64,
     ) -> Vec<(Receipt, u32)> {
-        let mut terms = Terms {
-            now,
-            ack_wait_ms: self.settings.ack_wait_ms,
-            deliveries,
-            horizon_ms: self.horizon_ms(conditions),
+        let fair = self.settings.fair;
+        let mut joined = 0;
+        let mut turn_of = |partition: u32, queue: &Queue| {
+            joined += 1;
+            let load = if fair { queue.next_load(terms)? } else { 0 };
+            Some(Reverse((load, joined, partition)))
         };
+        let partitions = self.next_turn(only).into_iter();
+        let mut turns: BinaryHeap<_> = partitions
+            .filter_map(|partition| turn_of(partition, self.queues.get(&partition)?))
+            .collect();
 
         let mut taken = Vec::new();
-        for partition in self.next_turn(only) {
+        while taken.len() < jobs_max
+            && let Some(Reverse((.., partition))) = turns.pop()
+        {
             let Some(queue) = self.queues.get_mut(&partition) else {
                 continue;
             };
@@ -243,20 +277,17 @@ impl Topic {
             // A job that timed out may have crashed its worker. Deliver such a job on its own, so
             // that another crash cannot use up the attempts of other jobs.
             if taken.is_empty()
-                && let Some(job) = queue.take_alone(&mut terms)
+                && let Some(job) = queue.take_alone(terms, deliveries)
             {
                 return vec![with_receipt(job)];
             }
 
-            let jobs = queue.take(jobs_max - taken.len(), &mut terms);
-            taken.extend(jobs.into_iter().map(with_receipt));
-            debug_assert!(
-                taken.len() <= jobs_max,
-                "a worker gets no more jobs than it requested"
-            );
-            if taken.len() >= jobs_max {
-                break;
+            let count = if fair { 1 } else { jobs_max - taken.len() };
+            let jobs = queue.take(count, terms, deliveries);
+            if fair && !jobs.is_empty() {
+                turns.extend(turn_of(partition, queue));
             }
+            taken.extend(jobs.into_iter().map(with_receipt));
         }
         taken
     }
@@ -341,7 +372,7 @@ impl Topic {
                 taken: vec![],
                 refused: std::mem::take(&mut taker.refused),
                 waiting_for,
-                ack_wait_ms: self.settings.ack_wait_ms,
+                ack_wait_ms: taker.take.ack_wait_ms.unwrap_or(self.settings.ack_wait_ms),
                 paused: self.settings.paused,
                 blocked: blocked.clone(),
             };
@@ -356,9 +387,18 @@ impl Topic {
     /// scanned.
     pub(super) fn peek(&mut self, id: &QueueId, is_memory_full: bool) -> Vec<Peek> {
         let has_takers = self.has_takers();
+        // Busy workers never wait. That must not hide another key of a fair queue, or new jobs behind
+        // retries and behind the jobs of other partitions.
+        let is_in_use = self.is_in_use();
+        let has_rivals =
+            is_in_use && (self.has_ready() || self.queues.values().any(Queue::has_retries));
+
         let mut peeks = Vec::new();
         for (partition, queue) in &mut self.queues {
-            let wanted = has_takers && (!is_memory_full || !queue.has_more());
+            let is_needed = has_takers
+                || (is_in_use && self.settings.fair)
+                || (has_rivals && (!queue.has_new() || queue.has_unknown_keys()));
+            let wanted = is_needed && (!is_memory_full || !queue.has_more());
             let Some(from) = queue.next_peek().filter(|_| wanted) else {
                 // No new scan request (peek) is sent. Unless one is still in flight, new records
                 // would go unnoticed, so the queue can no longer assume that it has seen the end of
@@ -378,6 +418,7 @@ impl Topic {
                     partition: *partition,
                 },
                 from,
+                until: queue.peek_end(),
                 wait_ms: if queue.at_end { WORK_WAIT_MS_MAX } else { 0 },
                 group: id.group.clone(),
                 filter: self.settings.filter.clone(),
@@ -410,6 +451,7 @@ impl Topic {
                     partition: *partition,
                 },
                 from,
+                until: None,
                 wait_ms: 0,
                 group: id.group.clone(),
                 filter: vec![],
@@ -425,8 +467,8 @@ impl Topic {
     /// delivered.
     pub(super) fn configure(&mut self, new: Settings) {
         let old = &self.settings;
-        if (&new.filter, new.ordered, new.dead_letters)
-            != (&old.filter, old.ordered, old.dead_letters)
+        if (&new.filter, KeyRules::of(&new), new.dead_letters)
+            != (&old.filter, KeyRules::of(old), old.dead_letters)
         {
             self.scan = 0;
         }

@@ -29,6 +29,7 @@ pub(super) fn script() -> Vec<Operation> {
     let actions = [
         publish(Protocol::Http, &[Key::Text; 5]),
         Action::Pace { queue },
+        Action::ToggleFair { queue },
         Action::FindJobs { queue },
         take(1),
         // Cancel a job that is blocked, one that is snoozed, and one that is in flight.
@@ -166,6 +167,17 @@ impl Run {
 
         self.topics[topic].queues[queue].discarded.extend(pending);
         self.check_dead_letters(topic, queue).await.map(drop)
+    }
+
+    pub(super) async fn toggle_fair(&mut self, topic: usize, queue: usize) -> Result<()> {
+        let model = &mut self.topics[topic];
+        let own = &mut model.queues[queue];
+        own.fair = !own.fair;
+
+        let operation = format!("PATCH /groups/{}", own.group);
+        let body = json!({"topic": model.name, "fair": own.fair});
+        self.caller.call(self.via, &operation, &body).await?;
+        self.check_queue(topic, queue).await
     }
 
     pub(super) async fn pace(&mut self, topic: usize, queue: usize) -> Result<()> {

@@ -184,6 +184,10 @@ pub(super) enum Action {
     Discard {
         queue: usize,
     },
+    /// Turns the setting `fair` on, or off again.
+    ToggleFair {
+        queue: usize,
+    },
     /// Gives the queue jitter, and a rate limit that is too high to delay the run.
     Pace {
         queue: usize,

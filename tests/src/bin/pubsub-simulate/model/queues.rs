@@ -488,6 +488,7 @@ impl Run {
                     counts == [json!(in_flight), json!(0), json!(ATTEMPTS_MAX)],
                     "{group}"
                 );
+                ensure!(work["fair"] == model.queues[queue].fair, "{group}");
                 let pacing = json!([work["rate_limit"], work["backoff_jitter_percent"]]);
                 ensure!(pacing == json!(model.queues[queue].pacing), "{group}");
                 ensure!(

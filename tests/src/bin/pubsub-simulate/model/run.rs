@@ -262,6 +262,7 @@ impl Run {
             Action::FindJobs { queue } => self.find_jobs(topic, queue).await,
             Action::Cancel { queue, pick } => self.cancel_job(topic, queue, pick).await,
             Action::Discard { queue } => self.discard(topic, queue).await,
+            Action::ToggleFair { queue } => self.toggle_fair(topic, queue).await,
             Action::Pace { queue } => self.pace(topic, queue).await,
             Action::Reset { queue, to_latest } => self.reset(topic, queue, to_latest).await,
             Action::Republish { protocol, to } => self.republish(topic, protocol, to).await,

@@ -123,6 +123,7 @@ impl Run {
         self.topics[topic].queues[queue].clear();
         if deletes {
             self.topics[topic].queues[queue].pacing = [0, 0];
+            self.topics[topic].queues[queue].fair = false;
             self.create_queue(topic, queue).await?;
         }
         self.check_queue(topic, queue).await

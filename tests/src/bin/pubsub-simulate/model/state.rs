@@ -63,6 +63,7 @@ pub(super) struct Queue {
     pub(super) replayed: BTreeSet<Position>,
     /// The settings `rate_limit` and `backoff_jitter_percent`.
     pub(super) pacing: [u32; 2],
+    pub(super) fair: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

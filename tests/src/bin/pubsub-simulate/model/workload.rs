@@ -120,6 +120,15 @@ const QUEUES: Feature = Feature {
                 c.take(),
             ]
         },
+        |c| {
+            vec![
+                c.on(Action::ToggleFair { queue: c.queue }),
+                c.publish(),
+                c.take(),
+                c.disruption(),
+                c.take(),
+            ]
+        },
         |c| vec![c.on(Action::Pace { queue: c.queue }), c.take()],
         |c| {
             vec![c.with(|c| Action::TakeSelected {

@@ -17,7 +17,7 @@ use pubsub_core::kafka::Api;
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::limits::{
     BODIES_BYTES_MAX, BODY_BYTES_MAX, DEDUP_BYTES_MAX, DELAY_WAITING_MAX, GROUP_SESSION_MS_MAX,
-    LARGE_RECORD_BYTES_MAX, METADATA_BYTES_MAX, PRODUCERS_MAX, WORK_WEIGHT_MAX,
+    LARGE_RECORD_BYTES_MAX, METADATA_BYTES_MAX, PRODUCERS_MAX, WORK_SHARED_WEIGHT_MAX,
 };
 use pubsub_core::wire::client::partition_of_key;
 use pubsub_tests::cluster::await_condition::eventually;
@@ -52,12 +52,15 @@ pub(super) async fn metadata(team: &Team) {
     panic!("the tenant has more than its share of the metadata");
 }
 
-/// Makes a queue track jobs that all wait for the first one. The team's share must be 1 %.
+/// Makes a queue track jobs that all wait for the first two. The team's share must be 1 %.
 pub(super) async fn queue_memory(team: &Team) {
-    let records = vec![json!({"key": "same", "value": 1}); WORK_WEIGHT_MAX / 100 + 1_000];
-    let body = json!({"records": records});
-    let published = team.json(1, "POST /topics/TOPIC/publish", &body).await;
-    published.expect(200);
+    // Consecutive records of one key would need almost no memory.
+    let record = |index: usize| json!({"key": (index % 2).to_string(), "value": 1});
+    let body = json!({"records": Vec::from_iter((0..10_000).map(record))});
+    for _ in 0..(WORK_SHARED_WEIGHT_MAX / 60).div_ceil(10_000) {
+        let published = team.json(1, "POST /topics/TOPIC/publish", &body).await;
+        published.expect(200);
+    }
 
     let group = of_one_coordinator(team, "blocked").next().unwrap();
     let take = json!({"topic": team.topic, "group_id": group, "max_records": 1, "timeout_ms": 200});

@@ -112,6 +112,7 @@ fn a_take_from_some_partitions_gets_them_in_turn_and_no_others() {
         take: Take {
             records_max: 1,
             wait_ms: 0,
+            ..Take::default()
         },
     };
 

@@ -1,6 +1,9 @@
 //! Tests for listing open jobs, immediate retries, pausing, the concurrency limit and backoff.
 
 mod cancel;
+mod crashes;
+mod fairness;
+mod large;
 mod timing;
 
 use super::*;
@@ -81,18 +84,26 @@ impl Shop {
     /// Takes jobs like `take`, but skips its checks, which are valid only for a topic with one
     /// partition.
     fn take_any(&mut self, records_max: u32) -> Vec<Receipt> {
-        receipts(
-            &self
-                .ask(
-                    Verdicts::default(),
-                    Some(Take {
-                        records_max,
-                        wait_ms: 0,
-                    }),
-                )
-                .unwrap()
-                .unwrap(),
-        )
+        self.take_with(Take {
+            records_max,
+            ..Take::default()
+        })
+    }
+
+    fn take_with(&mut self, take: Take) -> Vec<Receipt> {
+        receipts(&self.ask(Verdicts::default(), Some(take)).unwrap().unwrap())
+    }
+
+    fn acknowledge(&mut self, done: Vec<Receipt>) {
+        self.report(Verdicts {
+            done,
+            ..Verdicts::default()
+        });
+    }
+
+    /// Changes the settings that a JSON object names.
+    fn set(&mut self, change: &str) {
+        self.configure(serde_json::from_str(change).unwrap());
     }
 
     fn pause(&mut self, paused: bool) -> Result<GroupReply, GroupError> {

@@ -44,16 +44,23 @@ impl Topic {
 
     /// Returns why one partition yields no new jobs.
     fn stalled(&self, partition: u32, queue: &Queue, is_memory_full: bool) -> Option<Blocked> {
-        let (cause, explanation) = if queue.is_full() {
+        let (cause, explanation) = if queue.is_busy() {
             let text = format!(
-                "it has {WORK_OPEN_MAX} open jobs, which are in flight, waiting or being \
-                 dead-lettered; finish, retry or cancel some"
+                "it has {WORK_OPEN_MAX} open jobs that are in flight or being dead-lettered; \
+                 finish or cancel some"
+            );
+            (BlockedBy::OpenJobs, text)
+        } else if queue.is_full() {
+            let text = format!(
+                "it has at least {WORK_OPEN_MAX} open jobs, and its coordinator has no memory for \
+                 more; finish, retry or cancel some"
             );
             (BlockedBy::OpenJobs, text)
         } else if queue.holds_back_too_many() {
             let text = format!(
-                "{WORK_HELD_MAX} of its records wait for earlier jobs with the same key; finish, \
-                 retry or cancel those jobs, or turn ordering off"
+                "at least {WORK_HELD_MAX} of its records wait for earlier jobs with the same key, \
+                 and its coordinator has no memory to look for other keys; finish, retry or cancel \
+                 those jobs"
             );
             (BlockedBy::BlockedRecords, text)
         } else if queue.is_unreachable() && self.has_takers() {
@@ -104,9 +111,10 @@ impl Topic {
 
 #[cfg(test)]
 mod tests {
-    use super::super::ScanConditions;
+    use super::super::{ScanConditions, Wanted};
     use super::*;
-    use crate::group::work::Found;
+    use crate::group::queue::Holding;
+    use crate::group::work::{Found, Take};
 
     #[test]
     fn a_full_coordinator_blocks_a_partition_only_once_its_ready_jobs_are_delivered() {
@@ -124,7 +132,15 @@ mod tests {
             has_grown: false,
             is_memory_full: true,
         };
-        assert_eq!(topic.take(0, (2, None), conditions, &mut 0).len(), 1);
+        let wanted = Wanted {
+            take: Take {
+                records_max: 2,
+                ..Take::default()
+            },
+            only: None,
+            holding: Holding::Nothing,
+        };
+        assert_eq!(topic.reserve(0, wanted, conditions, &mut 0).taken.len(), 1);
         let cause = topic.blocked(true).map(|blocked| blocked.cause);
         assert_eq!(cause, Some(BlockedBy::CoordinatorMemory));
         assert_eq!(topic.blocked(false), None);

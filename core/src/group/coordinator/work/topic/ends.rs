@@ -103,6 +103,7 @@ impl Topic {
                         partition: *partition,
                     },
                     from: frontier.scanned,
+                    until: None,
                     wait_ms: 0,
                     group: id.group.clone(),
                     filter: vec![],

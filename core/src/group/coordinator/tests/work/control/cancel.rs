@@ -15,7 +15,7 @@ impl Shop {
     }
 
     /// Returns how many jobs were cancelled, and how many of them are in flight.
-    fn cancel(&mut self, offsets: impl IntoIterator<Item = u64>) -> Option<(u64, u64)> {
+    pub(super) fn cancel(&mut self, offsets: impl IntoIterator<Item = u64>) -> Option<(u64, u64)> {
         let jobs = offsets.into_iter().map(|offset| JobId::new(0, offset));
         let reply = self.operate(JobOperation::Cancel(jobs.collect()));
         let Ok(GroupReply::Cancelled { outcome }) = reply else {

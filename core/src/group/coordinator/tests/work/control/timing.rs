@@ -115,6 +115,7 @@ fn a_waiting_worker_is_served_when_the_rate_limit_allows() {
     let take = Take {
         records_max: 10,
         wait_ms: 5_000,
+        ..Take::default()
     };
     let second = receipts(&shop.ask(Verdicts::default(), Some(take)).unwrap().unwrap());
     assert_eq!((second.len(), shop.now - began), (1, 2_900));
@@ -142,4 +143,39 @@ fn the_concurrency_limit_is_reported_only_while_it_holds_a_job_back() {
     });
     assert_eq!(shop.take_offsets(), [1]);
     assert_eq!(shop.blocked_by(), None);
+}
+
+#[test]
+fn a_delivery_keeps_its_own_timeout_through_renewals_and_failovers() {
+    for (taken_ms, renewed_ms, expected_ms) in [
+        (Some(2_000), None, 2_000),
+        (Some(90_000), None, 90_000),
+        (None, Some(2_000), 2_000),
+        (Some(2_000), Some(50_000), 50_000),
+    ] {
+        let mut shop = shop(&[None]);
+        let renew = shop.take_with(Take {
+            ack_wait_ms: taken_ms,
+            ..Take::default()
+        });
+        shop.restart();
+        shop.report(Verdicts {
+            renew,
+            ack_wait_ms: renewed_ms,
+            ..Verdicts::default()
+        });
+        shop.restart_from_snapshot();
+
+        // The next delivery has the queue's timeout again.
+        for timeout_ms in [expected_ms, shop.settings.ack_wait_ms] {
+            for (pause_ms, state) in [(timeout_ms - 1, JobState::InFlight), (1, JobState::Waiting)]
+            {
+                shop.now += pause_ms;
+                shop.step(Input::Tick);
+                assert_eq!(shop.jobs(None, 1)[0].state, state);
+            }
+            shop.retry_now(None).unwrap();
+            assert_eq!(shop.take_offsets(), [0]);
+        }
+    }
 }
