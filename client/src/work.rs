@@ -97,6 +97,7 @@ pub struct Worker {
     config: WorkConfig,
     group: GroupId,
     consumer: Option<ConsumerId>,
+    ack_wait: Option<Duration>,
     grace_period: Option<Duration>,
     cancels_on_timeout: bool,
     has_priority: bool,
@@ -118,12 +119,23 @@ impl Worker {
             config,
             group,
             consumer,
+            ack_wait: None,
             grace_period: None,
             cancels_on_timeout: false,
             has_priority: false,
             blocked_notice: None,
             warning_notice: None,
         })
+    }
+
+    /// Gives the records that this worker takes or renews a visibility timeout of their own, from
+    /// 1 s to 12 h, instead of the queue's. Requires feature level 10.
+    #[must_use]
+    pub fn with_ack_wait(self, timeout: Duration) -> Self {
+        Self {
+            ack_wait: Some(timeout),
+            ..self
+        }
     }
 
     /// Limits how long [`Worker::run`] waits for running handlers after a stop request. When the
@@ -223,6 +235,7 @@ impl Worker {
         body.consumer_id.clone_from(&self.consumer);
         body.max_records = Some(records_max);
         body.timeout_ms = Some(milliseconds(wait));
+        body.ack_wait_ms = self.ack_wait.map(milliseconds);
 
         let request = Request::new(Method::POST, "/take");
         let request = if self.has_selector() {
@@ -282,6 +295,9 @@ impl Worker {
         body.retry = verdicts.retry;
         body.dead = verdicts.dead;
         body.renew = verdicts.renew;
+        if !body.renew.is_empty() {
+            body.ack_wait_ms = self.ack_wait.map(milliseconds);
+        }
         body.back = verdicts.back;
         body.reason = verdicts.reason;
         body.delay_ms = verdicts.delay.map(milliseconds);
@@ -336,6 +352,11 @@ impl Worker {
         stop: impl Future<Output = T>,
         handler: impl Fn(String, TakenRecord) -> F,
     ) -> Result<(), CallError> {
-        Run::new(self).until(stop, handler).await
+        // With a name, the brokers keep apart the records that may have crashed a worker.
+        let mut named = self.clone();
+        if named.consumer.is_none() {
+            named.consumer = ConsumerId::try_from(uuid::Uuid::new_v4().to_string()).ok();
+        }
+        Run::new(&named).until(stop, handler).await
     }
 }

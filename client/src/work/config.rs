@@ -9,7 +9,7 @@ pub struct WorkConfig {
     pub topic: String,
     /// The group whose workers share the records.
     pub group: String,
-    /// The name that identifies this worker in the brokers' logs.
+    /// The name that identifies this worker to the brokers. By default, each run has a random one.
     pub consumer: Option<String>,
     /// How many records are processed concurrently.
     pub at_once: usize,

@@ -28,7 +28,7 @@ import { itemsOf, listed, readDeadLetters, readDelayed, readJobDetail, readJobs,
 /**
  * How the workers of a group take single records of a topic.
  * @typedef {object} GroupSettings
- * @property {number} [max_attempts] A record is set aside after so many failed tries (10).
+ * @property {number} [max_attempts] A record is set aside after so many failed tries (10); 0 is no limit.
  * @property {number} [ack_wait_ms] How long a worker may be silent about a record (30 s).
  * @property {string} [dead_letter_topic] Where hopeless records go; empty for `<topic>.dead`.
  * @property {number} [dead_letter_retention_ms] Sets the retention of the dead-letter topic; 0 is no limit. Requires `manage` on that topic.
@@ -38,6 +38,8 @@ import { itemsOf, listed, readDeadLetters, readDelayed, readJobDetail, readJobs,
  * @property {'earliest' | 'latest'} [from] Where a group begins that has taken nothing yet.
  * @property {boolean} [paused] Whether workers receive no records.
  * @property {number} [max_in_flight] The most jobs at a time across all workers; 0 (the default) is no limit.
+ * @property {number} [max_in_flight_per_key] The same for each key of an unordered queue.
+ * @property {boolean} [fair] Whether keys take turns, so that one key's backlog does not delay the others.
  * @property {number} [backoff_initial_ms] The wait after the first failed attempt (1 s).
  * @property {number} [backoff_multiplier] The factor by which the wait grows after each further one (4).
  * @property {number} [backoff_max_ms] The longest wait (10 minutes).
@@ -81,7 +83,7 @@ import { itemsOf, listed, readDeadLetters, readDelayed, readJobDetail, readJobs,
  */
 
 const GROUP_SETTINGS = [
-  ...['max_attempts', 'ack_wait_ms', 'dead_letter_topic', 'ordered', 'filter', 'from'],
+  ...['max_attempts', 'ack_wait_ms', 'dead_letter_topic', 'ordered', 'fair', 'max_in_flight_per_key', 'filter', 'from'],
   ...['paused', 'max_in_flight', 'backoff_initial_ms', 'backoff_multiplier', 'backoff_max_ms'],
   ...['backoff_jitter_percent', 'rate_limit', 'rate_period_ms', 'dead_letters', 'dead_letter_retention_ms', 'defaults_only'],
 ];

@@ -122,12 +122,12 @@ export class Client {
 
   /**
    * Waits for records that no other worker of the group has; there are none at the end of the wait (15 s). They are the caller's until
-   * it says what became of them with `ack`, or for 30 s, if nothing was said of the group. `work` does all that. With a selector, all
-   * records are from one topic, which `ack` needs.
+   * it says what became of them with `ack`, or for `ackWaitMs`: by default the queue's visibility timeout. `work` does all that.
+   * With a selector, all records are from one topic, which `ack` needs.
    * @template [T=any] What the values of the records are.
    * @param {string} topic
    * @param {string} group
-   * @param {{ maxRecords?: number, waitMs?: number, priority?: boolean }} [options]
+   * @param {{ maxRecords?: number, waitMs?: number, priority?: boolean, ackWaitMs?: number }} [options]
    * @returns {Promise<import('./records.js').TakenRecord<T>[]>}
    */
   async take(topic, group, options = {}) {

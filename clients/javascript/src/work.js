@@ -22,6 +22,7 @@ import { fromTaken } from './records.js';
  * @property {Receipts} [retry] They failed, and are to be tried again.
  * @property {Receipts} [dead] They are hopeless, and are to be set aside.
  * @property {Receipts} [renew] They are still worked on.
+ * @property {number} [ackWaitMs] For `renew`: their visibility timeout from now on, 1 s to 12 h.
  * @property {Receipts} [release] They were not processed: they are redelivered at once, and no attempt is counted.
  * @property {Receipts} [back] The former name of `release`.
  * @property {Receipts} [snooze] They are redelivered after `snoozeMs`, and no attempt is counted.
@@ -42,10 +43,10 @@ const DELAY = [(value) => ANY_DELAY[0](value) && Number(value) <= DELAY_MAX_MS, 
 /** @type {import('./options.js').Kind} */
 const RECEIPTS = [(value) => typeof value === 'object' && Symbol.iterator in value, 'an array of records'];
 const RESULTS = { done: RECEIPTS, retry: RECEIPTS, dead: RECEIPTS, renew: RECEIPTS, release: RECEIPTS, back: RECEIPTS };
-const VERDICT = { ...RESULTS, snooze: RECEIPTS, reason: TEXT, delayMs: DELAY, snoozeMs: DELAY };
+const VERDICT = { ...RESULTS, snooze: RECEIPTS, reason: TEXT, delayMs: DELAY, snoozeMs: DELAY, ackWaitMs: WHOLE };
 /** The longest wait that brokers take. @type {import('./options.js').Kind} */
 export const WAIT = [(value) => MILLISECONDS[0](value) && Number(value) <= 55_000, 'a number of milliseconds, at most 55000'];
-const TAKE = { maxRecords: WHOLE, waitMs: WAIT, priority: FLAG };
+const TAKE = { maxRecords: WHOLE, waitMs: WAIT, priority: FLAG, ackWaitMs: WHOLE };
 /** The causes of a blocked queue that are no fault. */
 const BLOCKING_SETTINGS = ['max_in_flight', 'rate_limit'];
 
@@ -226,7 +227,7 @@ export class Work {
 
   /**
    * Waits for records, and says what became of former ones. A request with a selector cannot carry results.
-   * @param {{ maxRecords?: number, waitMs?: number, priority?: boolean }} options
+   * @param {{ maxRecords?: number, waitMs?: number, priority?: boolean, ackWaitMs?: number }} options
    * @param {Verdict} [said]
    * @param {number} [deadlineMs]
    * @returns {Promise<TakenRecord[]>}
@@ -235,6 +236,7 @@ export class Work {
     const { maxRecords = 1, waitMs = 15_000, priority } = checked('take', options, TAKE);
     const selector = this.hasSelector ? { topic: undefined, topics: this.topic, priority: Boolean(priority) } : {};
     const body = { ...selector, consumer_id: this.#consumer, max_records: maxRecords, timeout_ms: Math.round(waitMs), ...toWire(said) };
+    body.ack_wait_ms ??= options.ackWaitMs;
     // Before the wait, during which the broker may fail.
     await this.transport.learn();
     const asked = performance.now();
@@ -311,7 +313,7 @@ export class Work {
 
 /** Returns what became of records as a broker takes it. @param {Verdict} said */
 function toWire(said) {
-  const { done, retry, dead, renew, release, back, snooze, reason, delayMs, snoozeMs } = checked('ack', said, VERDICT);
+  const { done, retry, dead, renew, release, back, snooze, reason, delayMs, snoozeMs, ackWaitMs } = checked('ack', said, VERDICT);
   const snoozedReceipts = receiptsOf(snooze ?? []);
   const hasSnoozed = snoozedReceipts.length > 0;
   if (hasSnoozed && snoozeMs === undefined) throw new TypeError('snooze needs snoozeMs, the time until the records are redelivered');
@@ -321,6 +323,7 @@ function toWire(said) {
     retry: retry && receiptsOf(retry),
     dead: dead && receiptsOf(dead),
     renew: renew && receiptsOf(renew),
+    ack_wait_ms: ackWaitMs,
     back: (release || back) && receiptsOf([...(release ?? []), ...(back ?? [])]),
     // The text of an error may hold half a character, which brokers refuse.
     reason: reason && new TextDecoder().decode(new TextEncoder().encode(reason.slice(0, REASON_MAX))),

@@ -179,3 +179,10 @@ test('repeating the idempotency key of a cancelled record warns', options, async
   assert.match(warnings.join(), /use a new key/);
   assert.equal(logged(topic, 'use a new key').length, 1);
 });
+
+test('a take and a renewal set the timeout of their delivery', options, async () => {
+  const topic = await newQueue(1, { ack_wait_ms: HOUR, backoff_initial_ms: 0, fair: true, max_in_flight_per_key: 1, max_attempts: 0 });
+  await client.take(topic, topic, { ackWaitMs: 1_000 });
+  await client.ack(topic, topic, { renew: await client.take(topic, topic), ackWaitMs: 1_000 });
+  assert.equal((await client.take(topic, topic))[0].attempt, 3);
+});

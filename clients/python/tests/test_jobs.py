@@ -196,3 +196,10 @@ def test_repeating_the_idempotency_key_of_a_cancelled_record_warns(client, topic
     assert (repeat.duplicate, client.admin.count_delayed(topic)) == (True, 0)
     assert "use a new key" in repeat.warnings[0]
     assert levels(caplog, "use a new key") == [logging.WARNING]
+
+
+def test_a_take_and_a_renewal_set_the_timeout_of_their_delivery(client, topic):
+    group = fill(client, topic, 1, backoff_initial_ms=0, fair=True, max_in_flight_per_key=1, max_attempts=0)
+    client.take(topic, group, ack_wait=1)
+    client.ack(topic, group, renew=client.take(topic, group), ack_wait=1)
+    assert [record.attempt for record in client.take(topic, group)] == [3]

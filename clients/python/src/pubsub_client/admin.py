@@ -44,7 +44,9 @@ _WORK_SETTINGS = (
     "filter",
     "from",
     "paused",
+    "fair",
     "max_in_flight",
+    "max_in_flight_per_key",
     "backoff_initial_ms",
     "backoff_multiplier",
     "backoff_max_ms",
@@ -229,6 +231,7 @@ class Admin:
         all workers; 0 is no limit), `backoff_initial_ms` (1000), `backoff_multiplier` (4), `backoff_max_ms` (600000),
         `backoff_jitter_percent` (0), `rate_limit` (deliveries per period across all workers; 0 is no limit), `rate_period_ms` (1000) and
         `dead_letters` (`own` or `all`: whose dead letters the group receives from a dead-letter topic).
+        With `fair`, keys take turns. `max_in_flight_per_key` limits each key of an unordered queue. A `max_attempts` of 0 is no limit.
         `dead_letter_retention_ms` sets the retention of the dead-letter topic (0 is no limit), and requires `manage` on that topic.
 
         Settings for a selector apply to the topics that match now, and are stored for later ones. `defaults_only=True` only stores them.

@@ -156,14 +156,21 @@ class Client:
 
     @checks.named_options
     def take(
-        self, topic: Texts, group: str, *, max_records: int = 1, wait: float = 15.0, priority: bool = False
+        self,
+        topic: Texts,
+        group: str,
+        *,
+        max_records: int = 1,
+        wait: float = 15.0,
+        priority: bool = False,
+        ack_wait: Optional[float] = None,
     ) -> list[TakenRecord]:
         """Wait for records that no other worker of the group has; there are none at the end of the wait.
 
-        They are the caller's until it says what became of them with `ack`, or for 30 s, if nothing was said of the group. `work` does
-        all that.
+        They are the caller's until it says what became of them with `ack`, or for `ack_wait` seconds: by default the queue's
+        visibility timeout. `work` does all that.
         """
-        steps = Work(self._transport, topic, group, priority=priority).take(max_records, wait)
+        steps = Work(self._transport, topic, group, priority=priority).take(max_records, wait, ack_wait=ack_wait)
         return run(receiving(self._transport, group, steps), self._http)
 
     @checks.named_options
@@ -182,13 +189,15 @@ class Client:
         reason: Optional[str] = None,
         delay: Optional[float] = None,
         snooze_delay: Optional[float] = None,
+        ack_wait: Optional[float] = None,
     ) -> None:
         """Report results for records from `take`: acknowledge them (`done`), retry them after `delay` seconds, dead-letter them, renew
         their timeout, `release` them (`back` is the same), or `snooze` them for `snooze_delay` seconds. The last two count no attempt.
+        `ack_wait` gives the renewed records a new timeout, in seconds.
         Raises ReceiptExpired for records that were redelivered meanwhile. Repeating the call is safe."""
         back = released(back, release)
         records = {"done": done, "retry": retry, "dead": dead, "renew": renew, "back": back, "snooze": snooze}
-        said = Verdict(records, reason, delay, snooze_delay)
+        said = Verdict(records, reason, delay, snooze_delay, ack_wait)
         run(Work(self._transport, topic, group).ack(said), self._http)
 
     def get(self, topic: str, key: Union[str, bytes]) -> Optional[Record]:
@@ -327,10 +336,17 @@ class AsyncClient:
 
     @checks.named_options
     async def take(
-        self, topic: Texts, group: str, *, max_records: int = 1, wait: float = 15.0, priority: bool = False
+        self,
+        topic: Texts,
+        group: str,
+        *,
+        max_records: int = 1,
+        wait: float = 15.0,
+        priority: bool = False,
+        ack_wait: Optional[float] = None,
     ) -> list[TakenRecord]:
         """As `Client.take`."""
-        steps = Work(self._transport, topic, group, priority=priority).take(max_records, wait)
+        steps = Work(self._transport, topic, group, priority=priority).take(max_records, wait, ack_wait=ack_wait)
         return await run_async(receiving(self._transport, group, steps), self._http)
 
     @checks.named_options
@@ -349,11 +365,12 @@ class AsyncClient:
         reason: Optional[str] = None,
         delay: Optional[float] = None,
         snooze_delay: Optional[float] = None,
+        ack_wait: Optional[float] = None,
     ) -> None:
         """As `Client.ack`."""
         back = released(back, release)
         records = {"done": done, "retry": retry, "dead": dead, "renew": renew, "back": back, "snooze": snooze}
-        said = Verdict(records, reason, delay, snooze_delay)
+        said = Verdict(records, reason, delay, snooze_delay, ack_wait)
         await run_async(Work(self._transport, topic, group).ack(said), self._http)
 
     async def get(self, topic: str, key: Union[str, bytes]) -> Optional[Record]:

@@ -22,6 +22,8 @@ _LOG = logging.getLogger("pubsub_client")
 _ANSWER_SLACK = 5.0
 #: Longest delay that brokers take, in seconds.
 _DELAY_MAX = 86_400
+#: Longest visibility timeout that brokers take, in seconds.
+_ACK_WAIT_MAX = 43_200
 #: Brokers keep so many bytes of a reason.
 _REASON_MAX = 256
 #: The causes of a blocked queue that are no fault.
@@ -106,6 +108,8 @@ class Verdict:
     delay: Optional[float] = None
     #: For `snooze`, in seconds.
     snooze_delay: Optional[float] = None
+    #: For `renew`, in seconds.
+    ack_wait: Optional[float] = None
 
     def __post_init__(self) -> None:
         if self.delay is not None:
@@ -150,6 +154,8 @@ class Verdict:
             wire["reason"] = str(self.reason)[:_REASON_MAX].encode("utf-8", "replace").decode()
         if self.delay is not None:
             wire["delay_ms"] = round(self.delay * 1000)
+        if wire.get("renew"):
+            wire.update(_own_timeout(self.ack_wait))
 
         # Brokers of 0.3.0 reject the field even if it is empty.
         snoozed = wire.pop("snooze", None)
@@ -184,12 +190,17 @@ class Work:
         return Work(self.transport, topic, self.group)
 
     def take(
-        self, max_records: int, wait: float, said: Optional[Verdict] = None, deadline: Optional[float] = None
+        self,
+        max_records: int,
+        wait: float,
+        said: Optional[Verdict] = None,
+        deadline: Optional[float] = None,
+        ack_wait: Optional[float] = None,
     ) -> Steps[list[TakenRecord]]:
         """Wait for records, and say what became of former ones."""
         checks.whole("max_records", max_records, 1, 1000)
         checks.seconds("wait", wait, WAIT_MAX)
-        query: dict[str, Any] = {"max_records": max_records, "timeout_ms": round(wait * 1000)}
+        query: dict[str, Any] = {"max_records": max_records, "timeout_ms": round(wait * 1000), **_own_timeout(ack_wait)}
         if self._consumer is not None:
             query["consumer_id"] = self._consumer
         if self._is_selector:
@@ -287,6 +298,13 @@ class Work:
             if isinstance(error.__cause__, Refused):
                 raise error.__cause__ from None
             raise
+
+
+def _own_timeout(ack_wait: Optional[float]) -> dict[str, int]:
+    if ack_wait is None:
+        return {}
+    checks.seconds("ack_wait", ack_wait, _ACK_WAIT_MAX)
+    return {"ack_wait_ms": round(ack_wait * 1000)}
 
 
 def released(back: Receipts, release: Receipts) -> Receipts:
