@@ -698,6 +698,10 @@ spec:
                 - own
                 - all
                 type: string
+              fair:
+                default: false
+                description: Whether keys take turns, so that one key's backlog does not delay the others.
+                type: boolean
               filter:
                 default: []
                 description: Only records that match all of these conditions are delivered. The others count as acknowledged.
@@ -740,14 +744,21 @@ spec:
                   rule: size(bytes(self)) <= 255
               maxAttempts:
                 default: 10
-                description: Number of failed attempts after which a record is dead-lettered.
+                description: Number of failed attempts after which a record is dead-lettered. 0 means no limit.
                 format: uint32
                 maximum: 1000.0
-                minimum: 1.0
+                minimum: 0.0
                 type: integer
               maxInFlight:
                 default: 0
                 description: The most records that may be in flight, over all workers and partitions. 0 means no limit.
+                format: uint32
+                maximum: 2147483647.0
+                minimum: 0.0
+                type: integer
+              maxInFlightPerKey:
+                default: 0
+                description: 'With ordered set to false: the most records of one key that may be in flight. 0 means no limit.'
                 format: uint32
                 maximum: 2147483647.0
                 minimum: 0.0

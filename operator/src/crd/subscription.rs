@@ -93,9 +93,9 @@ pub struct SubscriptionSpec {
     #[schemars(schema_with = "group_schema")]
     #[x_kube(validation = Rule::new("size(bytes(self)) <= 255").message("use 255 bytes at most"))]
     pub group: Option<String>,
-    /// Number of failed attempts after which a record is dead-lettered.
+    /// Number of failed attempts after which a record is dead-lettered. 0 means no limit.
     #[serde(default = "max_attempts")]
-    #[schemars(range(min = 1, max = 1000))]
+    #[schemars(range(max = 1000))]
     pub max_attempts: u32,
     /// Visibility timeout: a record that is not acknowledged or extended within this time is redelivered. From 1s to 12h, for example 30s or 1h30m.
     #[serde(default = "ack_wait")]
@@ -133,6 +133,13 @@ pub struct SubscriptionSpec {
     #[serde(default)]
     #[schemars(range(max = 2_147_483_647))]
     pub max_in_flight: u32,
+    /// With ordered set to false: the most records of one key that may be in flight. 0 means no limit.
+    #[serde(default)]
+    #[schemars(range(max = 2_147_483_647))]
+    pub max_in_flight_per_key: u32,
+    /// Whether keys take turns, so that one key's backlog does not delay the others.
+    #[serde(default)]
+    pub fair: bool,
     /// Delay after a record's first failed attempt, from 0s to 24h.
     #[serde(default = "backoff_initial")]
     #[schemars(schema_with = "duration_schema")]
@@ -187,6 +194,8 @@ impl SubscriptionSpec {
             DeadLetters::All => DeadLetterMode::All,
         });
         settings.max_in_flight = Some(self.max_in_flight);
+        settings.max_in_flight_per_key = Some(self.max_in_flight_per_key);
+        settings.fair = Some(self.fair);
         settings.backoff_initial_ms = Some(delay_ms("backoffInitial", &self.backoff_initial)?);
         settings.backoff_multiplier = Some(multiplier);
         settings.backoff_max_ms = Some(delay_ms("backoffMax", &self.backoff_max)?);

@@ -272,7 +272,7 @@ async fn slips_are_refused_when_a_subscription_is_applied() {
     let cases = [
         (json!({}), "spec.topic"),
         (json!({"topic": ""}), "spec.topic"),
-        (json!({"topic": "orders", "maxAttempts": 0}), "maxAttempts"),
+        (json!({"topic": "orders", "maxAttempts": -1}), "maxAttempts"),
         (
             json!({"topic": "orders", "maxAttempts": 1001}),
             "maxAttempts",
@@ -332,6 +332,7 @@ async fn slips_are_refused_when_a_subscription_is_applied() {
     let filled = json!({
         "topic": "orders", "maxAttempts": 10, "ackWait": "30s", "ordered": true, "filter": [], "from": "earliest",
         "maxInFlight": 0, "backoffInitial": "1s", "backoffMultiplier": 4, "backoffMax": "10m",
+        "maxInFlightPerKey": 0, "fair": false,
         "deadLetters": "own", "backoffJitterPercent": 0, "rateLimit": 0, "ratePeriod": "1s",
     });
     assert_eq!(get(&space, "plain").await.unwrap()["spec"], filled);
