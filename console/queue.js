@@ -11,7 +11,8 @@ import { deadLetters } from './redrive.js';
 /** Name, label, minimum and hint of each setting. @type {[Setting, string, number, string][]} */
 const FIELDS = [
   ['max_in_flight', 'Maximum jobs in flight', 0, '0: no limit.'],
-  ['max_attempts', 'Maximum attempts', 1, 'Then a job is dead-lettered.'],
+  ['max_in_flight_per_key', 'Jobs in flight per key', 0, 'For unordered queues. 0: no limit.'],
+  ['max_attempts', 'Maximum attempts', 0, 'Then a job is dead-lettered. 0: no limit.'],
   ['ack_wait_ms', 'Visibility timeout (ms)', 1_000, 'Time to acknowledge or renew a job.'],
   ['backoff_initial_ms', 'Initial backoff (ms)', 0, 'Delay before the first retry.'],
   ['backoff_multiplier', 'Backoff multiplier', 1, 'Applied after each further failure.'],
@@ -111,14 +112,17 @@ function settings({ path, topic, may }, work) {
   // A broker of the previous release reports only some.
   const known = FIELDS.filter(([field]) => field in now);
   const fields = known.map(([field, label, min, hint]) => labelled(label, input(field, { type: 'number', min, step: field === 'backoff_multiplier' && 'any', value: now[field], required: true }), hint));
-  const controls = h('div.fields', ...fields);
+  const fair = input('fair', { type: 'checkbox', checked: now.fair });
+  const controls = h('div.fields', ...fields, 'fair' in now && h('div', h('label.check', fair, 'Keys take turns')));
   if (!may.manage) return h('fieldset.narrow', { disabled: true }, controls);
   const warnings = h('div.warnings', { role: 'status' });
   const save = form(
     'Save',
     async (given) => {
       showWarnings(warnings);
+      /** @type {Record<string, number | boolean>} */
       const wanted = Object.fromEntries(known.filter(([field]) => Number(given(field)) !== now[field]).map(([field]) => [field, Number(given(field))]));
+      if (fair.checked !== Boolean(now.fair)) wanted.fair = fair.checked;
       if (!Object.keys(wanted).length) return 'Nothing to change.';
       /** @type {Work} */
       const saved = await change('PATCH', path, { topic, ...wanted });

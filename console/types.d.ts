@@ -214,11 +214,12 @@ type Work = {
   dead_letter_topic: string;
   dead_letter_error?: string;
   paused?: boolean;
+  fair?: boolean;
   /** Why the queue holds back jobs. Later releases may add causes. */
   blocked?: { cause: string; message: string };
   warnings?: string[];
 } & Partial<Record<Setting, number>>;
-type Setting = 'max_in_flight' | 'rate_limit' | 'rate_period_ms' | 'max_attempts' | 'ack_wait_ms' | 'backoff_initial_ms' | 'backoff_multiplier' | 'backoff_max_ms' | 'backoff_jitter_percent' | 'dead_letter_retention_ms';
+type Setting = 'max_in_flight' | 'max_in_flight_per_key' | 'rate_limit' | 'rate_period_ms' | 'max_attempts' | 'ack_wait_ms' | 'backoff_initial_ms' | 'backoff_multiplier' | 'backoff_max_ms' | 'backoff_jitter_percent' | 'dead_letter_retention_ms';
 /** A group's work queue on one topic. `path` is the group's in the API. */
 type Queue = { group: string; topic: string; path: string; may: Record<'manage' | 'redrive', boolean> };
 

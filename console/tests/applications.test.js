@@ -152,6 +152,7 @@ test('a queue is paused, configured and resumed, and its other topic is left alo
   await page.getByRole('row', { name: /^billing.*paused$/ }).waitFor();
 
   await visit(page, 'groups/billing/settings/invoices');
+  await page.getByLabel('Keys take turns').check();
   await page.getByLabel('Maximum jobs in flight').fill('2');
   await page.getByLabel('Backoff multiplier').fill('1.5');
   // Neither the refresh nor saving may undo what somebody else changes meanwhile.
@@ -163,6 +164,7 @@ test('a queue is paused, configured and resumed, and its other topic is left alo
   await capture(page, 'queue-settings');
   const { invoices, refunds } = await work();
   assert.deepEqual([invoices.paused, invoices.max_in_flight, invoices.backoff_multiplier, invoices.max_attempts], [true, 2, 1.5, 7]);
+  assert.deepEqual([invoices.fair, refunds.fair], [true, false]);
   assert.deepEqual([Boolean(refunds.paused), refunds.backoff_multiplier], [false, 4]);
   await button(page, 'Resume').click();
   await sees(page, 'Running');
@@ -196,12 +198,13 @@ test('a queue gets jitter and a rate limit, and shows the warnings about its set
   assert.equal(await page.locator('.warnings p').count(), 0);
 });
 
-test('a queue with 10,000 jobs awaiting retry shows why it is blocked', async () => {
+test('a queue with 10,000 jobs in flight shows why it is blocked', async () => {
   await topic('hooks', []);
   await api('PATCH', 'groups/callers', { topic: 'hooks', ack_wait_ms: HOUR_MS });
+  const receipts = [];
   for (let batch = 0; batch < 10; batch += 1) {
     await api('POST', 'topics/hooks/publish', { records: Array(1_000).fill({ value: 0 }) });
-    await api('POST', 'ack', { topic: 'hooks', group_id: 'callers', retry: await take('hooks', 'callers', 1_000), delay_ms: HOUR_MS });
+    receipts.push(...(await take('hooks', 'callers', 1_000)));
   }
   await api('POST', 'topics/hooks/publish', { value: 1 });
 
@@ -210,7 +213,7 @@ test('a queue with 10,000 jobs awaiting retry shows why it is blocked', async ()
   assert.equal(await page.getByText('Running').count(), 0);
   await cell(page, '0:0').waitFor();
   await capture(page, 'blocked');
-  await api('POST', 'groups/callers/cancel', { topic: 'hooks', jobs: [{ partition: 0, offset: 0 }] });
+  await api('POST', 'ack', { topic: 'hooks', group_id: 'callers', retry: receipts, delay_ms: HOUR_MS });
   await sees(page, 'Running');
 });
 
