@@ -7,6 +7,7 @@
 #   dedup            What idempotency keys cost 64 publishers (ROUNDS=5, SECONDS_EACH=2)
 #   storage-scale    Startup, memory, deletion, retention, sizing and migration with much data (ARGS=checks, GIGABYTES=n)
 #   key-lookup       Whether a lookup among 5 million keys takes at most twice as long as among 50,000 (KEYS=n)
+#   backlogs         How long a new job waits behind a million others, or beside failed ones (JOBS=n, ROUNDS=3)
 #   readers          What many waiting readers cost publishers (READERS=200, SECONDS_EACH=60)
 #   idle-partitions  What idle partitions cost (PARTITIONS=30000, SECONDS_EACH=10)
 #   catch-up         What a broker that catches up costs publishers (SECONDS_EACH=10)
@@ -23,7 +24,7 @@ rates | dedup | readers) "bench/scripts/$name.sh" ;;
 idle-partitions) bench/scripts/replication.sh idle ;;
 catch-up) bench/scripts/replication.sh catch-up ;;
 soak) bench/scripts/peers.sh --no-peers --soak-minutes "${MINUTES:-30}" "${@:2}" ;;
-mirror | storage-scale | key-lookup)
+mirror | storage-scale | key-lookup | backlogs)
     program=$(release_program)
     PUBSUB_PROGRAM=$program PYTHONDONTWRITEBYTECODE=1 "bench/scripts/$name.py" "${@:2}"
     ;;
