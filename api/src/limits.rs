@@ -215,9 +215,12 @@ pub const DELAY_PARTITIONS: u32 = 8;
 /// Maximum delay of a publish, in milliseconds: 30 days.
 pub const DELAY_MS_MAX: u64 = 30 * 24 * 3_600_000;
 /// Maximum number of pending batches of delayed records in one partition of the internal topic.
-/// Above this limit, publishers get 503 and must retry. For each pending batch, the leader keeps
+/// Above this limit, the largest publishers get 503. For each pending batch, the leader keeps
 /// the due time, destination and id in memory, which takes about 260 bytes.
 pub const DELAY_WAITING_MAX: usize = 500_000;
+/// Further pending batches for the topics that did not fill the partition. A topic can use them
+/// while it has fewer batches than are left.
+pub const DELAY_RESERVE: usize = 100_000;
 /// Maximum size of a batch of delayed records, in bytes. The batch is stored as a single record of
 /// the internal topic, so the limit leaves space for the framing around it.
 pub const DELAY_BATCH_BYTES_MAX: usize = BATCH_BYTES_MAX - 1_024;

@@ -12,6 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// these need no opt-in, because the share exceeds what earlier releases allowed in total.
 pub const STREAMS_PERCENT_DEFAULT: u64 = 80;
 
+/// The usage from which cluster health warns of a pool.
+pub const NEARLY_FULL_PERCENT: u64 = 75;
+
 /// A pool whose usage brokers report as a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pool {
@@ -70,6 +73,15 @@ impl Pool {
         Self::AdminChanges,
     ];
 
+    /// The pools that cluster health watches, because they refuse work until someone acts.
+    pub const WATCHED: [Self; 5] = [
+        Self::Metadata,
+        Self::Grants,
+        Self::WaitingWorkers,
+        Self::QueueMemory,
+        Self::DelayedPublishes,
+    ];
+
     /// Returns the pool's name in metrics.
     pub fn name(self) -> &'static str {
         match self {
@@ -108,6 +120,12 @@ pub fn admits(
         own < share(left_by_others, percent)
     };
     is_below_share(used) || (percent.is_some() && is_below_share(own()))
+}
+
+/// Returns whether a holder of `own` may take more from a pool that has a `reserve` beyond its
+/// `limit`. Whoever filled the pool gets none of the reserve, and others get half of what is left.
+pub fn admits_with_reserve(limit: usize, reserve: usize, used: usize, own: usize) -> bool {
+    used < limit || used + own < limit + reserve
 }
 
 /// Returns whether a tenant's share allows a request to hold `amount`. Other tenants have left
@@ -208,6 +226,16 @@ mod tests {
         });
 
         assert_eq!(shares, [800, 160, 10, 30]);
+    }
+
+    #[test]
+    fn the_reserve_is_for_those_who_did_not_fill_the_pool() {
+        let mut used = 0;
+        for expected in [500, 50, 25] {
+            let own = (0..).find(|own| !admits_with_reserve(500, 100, used + own, *own));
+            assert_eq!(own, Some(expected));
+            used += expected;
+        }
     }
 
     #[test]

@@ -6,7 +6,7 @@ use pubsub_core::delay::listing::Summary;
 use pubsub_core::delay::records::{Entry, adds};
 use pubsub_core::delay::{Cancelled, Pending};
 use pubsub_core::ids::{LeaderEpoch, Offset, TopicId, TopicName, TopicPartition};
-use pubsub_core::limits::{DELAY_TOPIC, DELAY_WAITING_MAX};
+use pubsub_core::limits::{DELAY_RESERVE, DELAY_TOPIC, DELAY_WAITING_MAX};
 use pubsub_core::partition::AppendError;
 use pubsub_core::pool;
 use pubsub_core::record::Batch;
@@ -69,17 +69,24 @@ type Counts = BTreeMap<Led, (Fill, mpsc::Sender<Question>)>;
 #[derive(Debug)]
 struct Fill {
     publishes: usize,
-    /// The topics with pending publishes whose tenants have reached their share of the partition.
+    /// The topics with pending publishes that have reached their own or their tenant's share of the
+    /// partition.
     at_share: BTreeSet<TopicId>,
 }
 
 impl Fill {
     fn of(pending: &Pending, image: Option<&Image>) -> Self {
         let publishes = pending.publishes();
-        let at_share = image
+        let mut at_share = image
             .filter(|image| pool::is_contended(DELAY_WAITING_MAX, publishes, &image.tenants))
             .map(|image| topics_at_share(pending, image))
             .unwrap_or_default();
+        if publishes >= DELAY_WAITING_MAX {
+            at_share.extend(pending.bytes_by_topic().into_keys().filter(|topic| {
+                let own = pending.publishes_for(*topic);
+                !pool::admits_with_reserve(DELAY_WAITING_MAX, DELAY_RESERVE, publishes, own)
+            }));
+        }
         Self {
             publishes,
             at_share,
@@ -87,7 +94,7 @@ impl Fill {
     }
 
     fn refuses(&self, batch: &Batch) -> bool {
-        if self.publishes >= DELAY_WAITING_MAX {
+        if self.publishes >= DELAY_WAITING_MAX + DELAY_RESERVE {
             return adds(batch);
         }
         !self.at_share.is_empty()
@@ -206,8 +213,7 @@ impl Delayed {
     }
 
     /// Returns whether `batch` must be rejected because it adds delayed records to a full partition
-    /// of the internal delay topic. A partition is full when it has `DELAY_WAITING_MAX` pending
-    /// publishes, or when the records' tenant has reached its share of them.
+    /// of the internal delay topic, or because their topic or tenant has reached its share of it.
     pub(crate) fn refuses(&self, partition: TopicPartition, batch: &Batch) -> bool {
         self.counts()
             .iter()
@@ -236,5 +242,45 @@ impl Shown {
 impl Drop for Shown {
     fn drop(&mut self) {
         self.all.counts().remove(&self.led);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use pubsub_core::delay::Delays;
+    use pubsub_core::delay::records::push_wait;
+    use pubsub_core::record::{BatchBuilder, Record, ValueKind};
+    use serde_json::{from_value, json};
+
+    fn publish_to(topic: u128) -> Batch {
+        let mut records = BatchBuilder::new();
+        records.push(None, b"", ValueKind::Json, b"1");
+        let records = records.build(0, LeaderEpoch(0), 0).unwrap();
+
+        let wait = json!({
+            "topic": Uuid::from_u128(topic), "partition": 0, "delay_ms": 60_000,
+            "known_at": {"epoch": 1, "version": 1},
+        });
+        let mut batch = BatchBuilder::new();
+        push_wait(&mut batch, &from_value(wait).unwrap(), records.bytes());
+        batch.build(0, LeaderEpoch(0), 0).unwrap()
+    }
+
+    #[test]
+    fn only_the_topic_that_fills_a_partition_is_refused() {
+        let publishes = [1, 2, 3].map(publish_to);
+        let mut delays = Delays::new(Uuid::nil());
+        for offset in (0..).take(DELAY_WAITING_MAX) {
+            let record = publishes[usize::from(offset < 10)]
+                .records()
+                .next()
+                .unwrap();
+            delays.learn((0, 0), false, &Record { offset, ..record });
+        }
+
+        let fill = Fill::of(delays.pending(), None);
+        assert_eq!(publishes.map(|it| fill.refuses(&it)), [true, false, false]);
     }
 }
