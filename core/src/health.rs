@@ -78,6 +78,8 @@ pub struct Observation {
     pub corrupt: bool,
     /// The size of the files that remain of corrupt volumes.
     pub quarantined_bytes: u64,
+    /// The usage of the pools that are nearly full, in percent, by their names in metrics.
+    pub full_pools: BTreeMap<String, u64>,
     /// New client connections are being rejected.
     pub at_connection_limit: bool,
     /// The brokers whose followers have not responded to this broker's replication requests for
@@ -285,6 +287,7 @@ impl Monitor {
             disk_full,
             corrupt,
             quarantined_bytes,
+            full_pools,
             at_connection_limit,
             unresponsive: mut unreachable,
             ..
@@ -310,6 +313,7 @@ impl Monitor {
             disk_full,
             corrupt,
             quarantined_bytes,
+            full_pools,
             at_connection_limit,
             unreachable,
         }
@@ -383,9 +387,15 @@ impl Monitor {
             .map(|(broker, report)| (broker, report.quarantined_bytes))
             .filter(|(_, bytes)| *bytes > 0)
             .collect();
+        let mut full_pools = BTreeMap::<String, u64>::new();
+        for (pool, percent) in self.reports().flat_map(|(_, report)| &report.full_pools) {
+            let highest = full_pools.entry(pool.clone()).or_default();
+            *highest = (*highest).max(*percent);
+        }
         self.assessment = Assessment {
             faults,
             quarantined_bytes,
+            full_pools,
             allowance_ms: self.allowance_ms(),
             ..Assessment::default()
         };

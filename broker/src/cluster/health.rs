@@ -183,6 +183,7 @@ impl HealthTask {
                 .contains(&self.parts.me),
             corrupt: !self.parts.store.corruption().partitions().is_empty(),
             quarantined_bytes: self.parts.store.quarantined_bytes(),
+            full_pools: self.parts.metrics.pools.nearly_full(),
             at_connection_limit: descriptors::is_at_limit(),
             unresponsive: self.parts.replicas.signals.unresponsive.borrow().clone(),
         }

@@ -4,7 +4,8 @@ use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use pubsub_core::pool::Pool;
+use pubsub_core::pool::{NEARLY_FULL_PERCENT, Pool};
+use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct PoolLabel {
@@ -25,6 +26,18 @@ impl PoolMetrics {
             "Usage of a pool that all tenants share; of the fullest, if this broker has several";
         to.register("usage", help, self.usage.clone());
         to.register("limit", "Size of a shared pool", self.limit.clone());
+    }
+
+    /// Returns the last known usage of the watched pools that are nearly full, in percent.
+    pub(crate) fn nearly_full(&self) -> BTreeMap<String, u64> {
+        let usages = Pool::WATCHED.into_iter().filter_map(|pool| {
+            let label = PoolLabel { pool: pool.name() };
+            let used = self.usage.get(&label)?.get().unsigned_abs();
+            let limit = self.limit.get(&label)?.get().unsigned_abs();
+            let percent = (100 * used).checked_div(limit)?;
+            (percent >= NEARLY_FULL_PERCENT).then(|| (pool.name().to_owned(), percent))
+        });
+        usages.collect()
     }
 
     pub(crate) fn set(&self, pool: Pool, used: usize, limit: usize) {

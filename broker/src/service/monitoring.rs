@@ -105,6 +105,24 @@ pub(crate) fn volume_bytes(service: &Service) -> (u64, u64) {
     (service.store.volume_bytes(), service.store.free_bytes())
 }
 
+/// Sets the metrics of the pools that no task reports itself.
+pub(crate) fn show_pools(service: &Service) {
+    let pools = &service.metrics.pools;
+    let requests = service.memory.large_request_bytes();
+    pools.set(Pool::RequestMemory, requests, Share::Large.bytes());
+    let responses = service.memory.response_bytes();
+    pools.set(Pool::ResponseMemory, responses, Priority::Other.ceiling());
+    let delayed = service.delayed.fullest();
+    pools.set(Pool::DelayedPublishes, delayed, DELAY_WAITING_MAX);
+    service.quotas.show_waiting_changes();
+    show_fetch_sessions(service);
+
+    if let Some(image) = service.broker.image() {
+        pools.set(Pool::Metadata, image.bytes(), METADATA_BYTES_MAX);
+        pools.set(Pool::Grants, image.grants.len(), GRANTS_MAX);
+    }
+}
+
 impl Monitor<'_> {
     /// Returns the state of the control plane.
     pub(crate) fn status(&self) -> Status {
@@ -171,7 +189,7 @@ impl Monitor<'_> {
         show_lags(self.0);
         show_state(self.0);
         self.0.quotas.show_tenants();
-        self.show_pools();
+        show_pools(self.0);
         let metrics = &self.0.metrics;
         let usage = tail_usage(self.0);
         metrics.stream_tails.set(gauge(usage.tails));
@@ -189,23 +207,6 @@ impl Monitor<'_> {
     /// Sets the metrics of a pool, for the next call of [`Self::metrics_text`].
     pub(crate) fn show_pool(&self, pool: Pool, used: usize, limit: usize) {
         self.0.metrics.pools.set(pool, used, limit);
-    }
-
-    /// Sets the metrics of the pools that no task reports itself.
-    fn show_pools(&self) {
-        let requests = self.0.memory.large_request_bytes();
-        self.show_pool(Pool::RequestMemory, requests, Share::Large.bytes());
-        let responses = self.0.memory.response_bytes();
-        self.show_pool(Pool::ResponseMemory, responses, Priority::Other.ceiling());
-        let delayed = self.0.delayed.fullest();
-        self.show_pool(Pool::DelayedPublishes, delayed, DELAY_WAITING_MAX);
-        self.0.quotas.show_waiting_changes();
-        show_fetch_sessions(self.0);
-
-        if let Some(image) = self.0.broker.image() {
-            self.show_pool(Pool::Metadata, image.bytes(), METADATA_BYTES_MAX);
-            self.show_pool(Pool::Grants, image.grants.len(), GRANTS_MAX);
-        }
     }
 
     /// Maps `topic|group` to the time at which the group's lease on the topic expires, in seconds

@@ -4,7 +4,7 @@
 mod age;
 
 use crate::cluster::broker::{Broker, Lag};
-use crate::service::Service;
+use crate::service::{Service, monitoring};
 use crate::tasks::lag::age::{Ages, ages};
 use pubsub_core::control::image::Image;
 use pubsub_core::group::coordinator::{Places, Standing};
@@ -32,6 +32,8 @@ pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::
         .await
         .is_some()
     {
+        // Cluster health needs these even if nobody scrapes the metrics.
+        monitoring::show_pools(&service);
         for (pool, (used, limit)) in broker.inner.groups.pools().await {
             broker.inner.metrics.pools.set(pool, used, limit);
         }

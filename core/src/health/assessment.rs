@@ -12,6 +12,8 @@ pub struct Assessment {
     pub faults: BTreeSet<Fault>,
     /// The brokers that still have the files of a corrupt volume, with the size of those files.
     pub quarantined_bytes: BTreeMap<BrokerId, u64>,
+    /// The pools that are nearly full on any broker, with their highest usage in percent.
+    pub full_pools: BTreeMap<String, u64>,
     /// Brokers that are, or recently were, far slower than their peers. Such a broker remains a
     /// partition's leader or ISR member only if the partition cannot do without it.
     pub impaired: BTreeSet<BrokerId>,

@@ -2,7 +2,7 @@
 
 use crate::ids::{BrokerId, RunId};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The number of samples that a [`Delay`] is computed from. Samples are taken about once per
 /// second. A slowdown is ignored unless it shows in all of these samples.
@@ -24,6 +24,8 @@ pub struct Report {
     pub(super) corrupt: bool,
     #[serde(default)]
     pub(super) quarantined_bytes: u64,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) full_pools: BTreeMap<String, u64>,
     pub(super) at_connection_limit: bool,
     /// The peers that the broker does not hear from, or cannot replicate to.
     pub(super) unreachable: BTreeSet<BrokerId>,

@@ -83,7 +83,7 @@ pub(crate) struct Health {
     pub(crate) brokers_without_vote: Vec<BrokerId>,
     /// What is wrong with single brokers and links.
     pub(crate) faults: Vec<BrokerFault>,
-    /// A sentence for each fault, lost vote, broker that partitions wait for, and node that runs several
+    /// A sentence for each fault, nearly full pool, lost vote, broker that partitions wait for, and node that runs several
     /// voting brokers, and for too few voters, expiring certificates and the files of corrupt volumes. The last four do not affect `status`.
     pub(crate) warnings: Vec<String>,
 }
@@ -187,12 +187,17 @@ impl Health {
         let warnings = warnings
             .chain(awaited_brokers(image))
             .chain(assessment.quarantined_bytes.iter().map(quarantine_warning))
+            .chain(assessment.full_pools.iter().map(pool_warning))
             .chain(mirror_warnings(image).take(named_max))
             .chain(risks.warnings())
             .chain(certificates.iter().filter_map(|expiry| expiry.warning(now)))
             .collect();
         let safe = risks.without_vote.is_empty() && risks.disk_full.is_empty() && faults.is_empty();
-        let status = match (fine, safe && down.is_empty() && behind.count == 0) {
+        let has_room = assessment.full_pools.values().all(|percent| *percent < 100);
+        let status = match (
+            fine,
+            safe && has_room && down.is_empty() && behind.count == 0,
+        ) {
             (true, true) => "ok",
             (true, false) => "degraded",
             (false, _) => "down",
@@ -217,6 +222,13 @@ fn quarantine_warning((id, bytes): (&BrokerId, &u64)) -> String {
         "broker {id} keeps {} MiB of a corrupt volume in corrupt-TIME/; check its disk, and run \
          `pubsub cluster discard {id} --files`",
         bytes.div_ceil(1 << 20)
+    )
+}
+
+fn pool_warning((pool, percent): (&String, &u64)) -> String {
+    format!(
+        "the shared pool {pool} is at {percent} % of its limit; docs/operations/quotas.md says \
+         what it refuses, and how to free it"
     )
 }
 

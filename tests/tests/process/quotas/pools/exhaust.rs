@@ -336,4 +336,14 @@ pub(super) async fn grants(team: &Team) {
 
     let refused = administrator.json(1, &route(GRANTS_MAX), &grant).await;
     assert_eq!(refused.status, 422, "{refused}");
+
+    eventually("health names the pool", WAIT_MAX, async || {
+        let health = get(&administrator, 2, "/healthz/cluster").await.expect(200);
+        let is_named = health["warnings"]
+            .to_string()
+            .contains("grants is at 100 %");
+        ensure!(is_named && health["status"] == "degraded", "{health}");
+        Ok(())
+    })
+    .await;
 }
