@@ -2,7 +2,7 @@
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help run test test-all process simulate sim lint chart kind-test model operator suite chaos fault-matrix bench bench-peers bench-fanout upgrade-test image dist install-test example kind-up kind-down setup clean
+.PHONY: help run test test-all process simulate sim lint chart kind-test model operator suite chaos fault-matrix bench bench-peers bench-fanout bench-jobs upgrade-test image dist install-test example kind-up kind-down setup clean
 
 # Shared by all checkouts of a machine, so that a fresh clone builds fast.
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/pubsub/target
@@ -101,6 +101,9 @@ bench-peers: setup ## Compare with NATS JetStream and Kafka on this machine (ARG
 
 bench-fanout: setup ## Check capacity, memory, CPU time and failover with many live subscribers, beside NATS (ARGS="--only capacity --http2-streams 100000")
 	@bench/scripts/peers.sh --fanout $(ARGS)
+
+bench-jobs: setup ## Check work queues through the client libraries, beside BullMQ and NATS (ARGS="rates patterns backlogs")
+	@bench/jobs/run.sh $(ARGS)
 
 ##@ Releases
 

@@ -22,9 +22,10 @@ name=${1:-rates}
 case $name in
 rates | dedup | readers) "bench/scripts/$name.sh" ;;
 idle-partitions) bench/scripts/replication.sh idle ;;
+backlogs) bench/jobs/run.sh backlogs ;;
 catch-up) bench/scripts/replication.sh catch-up ;;
 soak) bench/scripts/peers.sh --no-peers --soak-minutes "${MINUTES:-30}" "${@:2}" ;;
-mirror | storage-scale | key-lookup | backlogs)
+mirror | storage-scale | key-lookup)
     program=$(release_program)
     PUBSUB_PROGRAM=$program PYTHONDONTWRITEBYTECODE=1 "bench/scripts/$name.py" "${@:2}"
     ;;

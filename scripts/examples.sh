@@ -63,9 +63,9 @@ fi
 
 check_types() {
     MYPYPATH=$PYTHONPATH mypy --strict --cache-dir "$place/mypy" --follow-imports silent "$root"/examples/orders/*.py \
-        "$root/bench/scripts/brokers.py" &&
+        "$root/bench/scripts/brokers.py" "$root"/bench/jobs/*.py &&
         (cd "$work" && "$place/node_modules/.bin/tsc" --noEmit --strict --allowJs --checkJs --skipLibCheck \
-            --maxNodeModuleJsDepth 5 --module nodenext --target es2022 orders/*.mjs)
+            --maxNodeModuleJsDepth 5 --module nodenext --target es2022 --types node orders/*.mjs "$root/bench/jobs/load.mjs")
 }
 
 run_tests() {

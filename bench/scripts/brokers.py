@@ -80,3 +80,9 @@ def statistic(pid: int, file: str, name: str) -> int:
 
 def peak_mib(pid: int) -> float:
     return statistic(pid, "status", "VmHWM") / 1_024
+
+
+def cpu_seconds(*pids: int) -> float:
+    """Return the user and system time of the processes."""
+    stats = (Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for pid in pids)
+    return sum(int(fields[11]) + int(fields[12]) for fields in stats) / os.sysconf("SC_CLK_TCK")

@@ -7,7 +7,6 @@
 # PUBSUB_BENCH_PROGRAM names a load generator that is already built.
 set -euo pipefail
 
-nats=v2.15.2
 kafka=4.1.0
 root=$(cd "$(dirname "$0")/../.." && pwd)
 target=${CARGO_TARGET_DIR:-$root/target}
@@ -15,15 +14,6 @@ peers=$HOME/.cache/pubsub/peers
 
 say() {
     printf 'bench-peers: %s\n' "$*" >&2
-}
-
-install_nats() {
-    if [ ! -x "$peers/nats-server-$nats" ]; then
-        say "building nats-server $nats, once for this machine"
-        PATH=$("$root/scripts/go.sh"):$PATH
-        GOBIN=$peers go install "github.com/nats-io/nats-server/v2@$nats"
-        mv "$peers/nats-server" "$peers/nats-server-$nats"
-    fi
 }
 
 install_kafka() {
@@ -80,8 +70,8 @@ elif [ -n "$sync_ms$round_trip_ms" ]; then
 fi
 
 if "$with_nats"; then
-    install_nats
-    arguments+=(--nats "$peers/nats-server-$nats")
+    nats=$("$root/bench/scripts/nats.sh")
+    arguments+=(--nats "$nats")
 fi
 if "$with_kafka"; then
     install_kafka

@@ -1,8 +1,6 @@
-#!/usr/bin/env python3
 """Check that a new job is delivered promptly behind another key's backlog, and beside failed jobs.
 
-Needs Linux. PUBSUB_PROGRAM names the program; the broker listens on PORT_BASE (28400). JOBS sets the size of the
-backlogs, and ROUNDS how often each case runs. Arguments select the cases whose names contain one of them.
+JOBS sets the size of the backlogs.
 """
 
 from __future__ import annotations
@@ -17,9 +15,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from brokers import call, peak_mib, single_broker, statistic, wait_until
+from brokers import HOST, call, peak_mib, single_broker, statistic, wait_until
+from pubsub_client import Client
+from servers import PORT
 
-PORT = int(os.environ.get("PORT_BASE", "28400"))
+URL = f"http://{HOST}:{PORT}"
 JOBS = int(os.environ.get("JOBS", "1000000"))
 ROUNDS = int(os.environ.get("ROUNDS", "3"))
 BATCH_RECORDS = 1_000
@@ -65,21 +65,20 @@ def fill(case: Case) -> None:
         send("POST", "/topics/jobs/publish", records=[{"key": key, "value": "x" * 100} for key in keys])
 
 
-def work(case: Case, count: int) -> list[str | None]:
+def work(client: Client, case: Case, count: int) -> list[object]:
     """Take jobs, report their outcome, and return their keys. An ordered backlog's job stays in flight."""
-    jobs = send("POST", "/take", topic="jobs", group_id="workers", max_records=count, timeout_ms=1_000)["records"]
-    receipts = [job["receipt"] for job in jobs]
+    jobs = client.take("jobs", "workers", max_records=count, wait=1)
     if jobs and case.retry_ms is not None:
-        send("POST", "/ack", topic="jobs", group_id="workers", retry=receipts, delay_ms=case.retry_ms, reason="it is down")
+        client.ack("jobs", "workers", retry=jobs, delay=case.retry_ms / 1_000, reason="it is down")
     elif jobs and case.is_fair:
-        send("POST", "/ack", topic="jobs", group_id="workers", done=receipts)
-    return [job["key"] for job in jobs]
+        client.ack("jobs", "workers", done=jobs)
+    return [job.key for job in jobs]
 
 
-def delay_of_new_job(case: Case, key: str) -> float:
+def delay_of_new_job(client: Client, case: Case, key: str) -> float:
     began = time.monotonic()
-    wait_until(lambda: send("POST", "/topics/jobs/publish", key=key, value="new"))
-    while key not in work(case, CONCURRENCY):
+    client.producer("jobs").publish("new", key=key)
+    while key not in work(client, case, CONCURRENCY):
         if time.monotonic() - began > DEADLINE_SECONDS:
             sys.exit(f"{case.name}: the new job is blocked")
     return time.monotonic() - began
@@ -91,22 +90,21 @@ def waiting_jobs() -> int:
 
 def measure(case: Case, data: Path) -> tuple[float, float, float]:
     """Return a new job's delay, the same after a kill, and the growth of the broker's memory."""
-    with single_broker(PORT, data) as pid:
+    with single_broker(PORT, data) as pid, Client(URL) as client:
         fill(case)
         before_mib = statistic(pid, "status", "VmRSS") / 1_024
         while case.retry_ms is not None and waiting_jobs() < (case.keys or case.jobs):
-            if not work(case, BATCH_RECORDS):
+            if not work(client, case, BATCH_RECORDS):
                 sys.exit(f"{case.name}: the queue stops at {waiting_jobs()} waiting jobs")
-        delay = delay_of_new_job(case, "first")
+        delay = delay_of_new_job(client, case, "first")
         growth_mib = peak_mib(pid) - before_mib
-    with single_broker(PORT, data):
-        return delay, delay_of_new_job(case, "second"), growth_mib
+    with single_broker(PORT, data), Client(URL) as client:
+        return delay, delay_of_new_job(client, case, "second"), growth_mib
 
 
 def main() -> int:
-    cases = [case for case in CASES if any(text in case.name for text in sys.argv[1:] or [""])]
-    results: dict[Case, list[tuple[float, float, float]]] = {case: [] for case in cases}
-    for case in cases * ROUNDS:
+    results: dict[Case, list[tuple[float, float, float]]] = {case: [] for case in CASES}
+    for case in CASES * ROUNDS:
         with tempfile.TemporaryDirectory() as data:
             results[case].append(measure(case, Path(data)))
 
