@@ -291,6 +291,14 @@ impl GroupRequest {
         }
     }
 
+    /// Returns whether the request only takes jobs or reports on them.
+    fn is_from_worker(&self) -> bool {
+        match self {
+            Self::Selector { operation, .. } => matches!(operation, selectors::Operation::Take(_)),
+            other => matches!(other, Self::Work(_)),
+        }
+    }
+
     /// Marks the request as a retry.
     pub fn sent_again(&mut self) {
         if let Self::Commit(commit) = self {

@@ -43,6 +43,10 @@ impl Groups {
         let records_before = self.next.records.len();
         if let Some(group) = request.used_group() {
             self.members.expire(now, group, &mut self.next);
+            // A worker that has left must not make the group refuse a reset or a consumer.
+            if !request.is_from_worker() {
+                self.work.release_idle_selections(group);
+            }
         }
 
         let done = |()| GroupReply::Done;

@@ -32,8 +32,10 @@ pub(super) use selection::Admitted;
 use selection::{Selection, SelectionId};
 use shares::Memory;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use topic::{ScanConditions, Taker, Topic};
+use uuid::Uuid;
 
 /// The minimum time that a take request waits for jobs, in milliseconds. This gives the coordinator
 /// time to find any record that was published and acknowledged just before the request arrived.
@@ -52,6 +54,11 @@ impl QueueId {
             group: group.clone(),
             topic,
         }
+    }
+
+    /// Returns the range of all ids of a group.
+    fn all_of(group: &GroupId) -> RangeInclusive<Self> {
+        Self::new(group, TopicId(Uuid::nil()))..=Self::new(group, TopicId(Uuid::max()))
     }
 
     fn position(&self, partition: u32) -> Position {
@@ -75,6 +82,8 @@ pub(super) struct Work {
     changed: BTreeSet<(QueueId, u32)>,
     /// The workers that wait for several topics.
     selections: BTreeMap<SelectionId, Selection>,
+    /// The topics of selections that had a ready job when they were last served.
+    ready: BTreeSet<QueueId>,
     /// The number of the most recent check that a selection's earlier topics have no jobs.
     checks: u64,
     /// The number of waiting workers in all topics and selections.
@@ -167,6 +176,7 @@ impl Work {
 
     /// Runs the timers and serves the waiting workers of all topics.
     pub(super) fn tick(&mut self, now: Mono, next: &mut Round, actions: &mut Vec<Action>) {
+        self.ready.retain(|id| self.topics.contains_key(id));
         let ids: Vec<QueueId> = self.topics.keys().cloned().collect();
         for id in &ids {
             self.serve_topic(now, id, next, actions);
@@ -249,6 +259,11 @@ impl Work {
                 self.changed.insert((id.clone(), partition));
             }
             next.reply_idempotent(ticket, Ok(GroupReply::Worked(worked)));
+        }
+        if topic.selections > 0 && topic.has_ready() {
+            self.ready.insert(id.clone());
+        } else {
+            self.ready.remove(id);
         }
 
         // Scan the partitions for more jobs only after delivering the known jobs, because the need
@@ -548,10 +563,8 @@ impl Work {
     }
 
     fn of_group(&self, group: &GroupId) -> impl Iterator<Item = (TopicId, &Topic)> {
-        let first = QueueId::new(group, TopicId(uuid::Uuid::nil()));
         self.topics
-            .range(first..)
-            .take_while(move |(id, _)| id.group == *group)
+            .range(QueueId::all_of(group))
             .map(|(id, topic)| (id.topic, topic))
     }
 

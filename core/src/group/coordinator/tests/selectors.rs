@@ -276,6 +276,7 @@ fn the_known_jobs_of_an_unreachable_topic_do_not_block_later_ones() {
     assert_eq!(site.take(&[0, 1], true), Some((1, 0)));
 
     site.unreachable.clear();
+    site.step(Input::Tick);
     while site.read_one(|_| true) {}
     assert_eq!(site.take(&[0, 1], true), Some((0, 1)));
 }
@@ -435,4 +436,18 @@ fn priorities_hold_and_no_job_is_lost_through_random_lives() {
             site.ask(GroupRequest::Work(acknowledgement)).unwrap();
         }
     }
+}
+
+#[test]
+fn a_selection_keeps_its_topics_between_takes_without_counting_as_a_worker() {
+    let mut site = with_ends([0; NAMES.len()]);
+    assert_eq!(site.take(&[0, 1], false), None);
+
+    // The scan continues, although no worker waits.
+    site.ends[1] = 4;
+    while site.read_one(|_| true) {}
+    assert!(site.peeks.iter().any(|peek| peek.from == 4));
+
+    let delete = GroupRequest::Delete { group: group() };
+    assert_eq!(site.ask(delete), Ok(GroupReply::Done));
 }

@@ -1,7 +1,8 @@
 //! Workers that wait for the jobs of several topics.
 //!
 //! Workers with the same topics share one *selection*, which the topics count as a single waiting
-//! worker. An idle worker therefore costs the same, however many topics it waits for.
+//! worker. It keeps its topics from one take to the next, and looks only at those with ready jobs. A
+//! take therefore costs the same, however many idle topics it covers.
 
 use super::topic::{FIRST_PEEK_MS, Topic, Wanted};
 use super::{NEWEST_MS, QueueId, Work};
@@ -18,18 +19,23 @@ use crate::ids::{GroupId, TopicId, TopicName};
 use crate::limits::WORK_WAIT_MS_MAX;
 use crate::selector::Selector;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
 
 /// How long a selection without workers is kept, in milliseconds, so that the next request need not
 /// list its topics.
 const IDLE_MS: u64 = 10_000;
 /// The most selections without workers that a coordinator keeps.
 const IDLE_MAX: usize = 256;
-/// How often the topics of a selection that always has workers are admitted again, in milliseconds.
+/// How long the admission of a selection's topics is valid for new workers, in milliseconds.
 /// A topic that was left out can become available, for example when its consumers leave.
 const READMIT_MS: u64 = 5_000;
 
 /// A group, and the digest of a selection's candidates.
 pub(in crate::group::coordinator) type SelectionId = (GroupId, u64);
+
+fn ids_of(group: &GroupId) -> RangeInclusive<SelectionId> {
+    (group.clone(), 0)..=(group.clone(), u64::MAX)
+}
 
 #[derive(Debug)]
 pub(super) struct Selection {
@@ -37,7 +43,8 @@ pub(super) struct Selection {
     candidates: Vec<Candidate>,
     /// The topics count this selection in [`Topic::selections`] exactly while they are listed here.
     admitted: Admitted,
-    admitted_at: Mono,
+    /// A worker that arrives from this time on needs a new admission.
+    readmit_at: Mono,
     workers: VecDeque<Waiting>,
     used_at: Mono,
     /// The number of the current check that earlier topics have no jobs. It is valid for the
@@ -108,7 +115,7 @@ impl Work {
                 selector: selector.clone(),
                 candidates,
                 admitted: Admitted::default(),
-                admitted_at: now,
+                readmit_at: 0,
                 workers: VecDeque::new(),
                 used_at: now,
                 check: None,
@@ -121,9 +128,8 @@ impl Work {
         now: Mono,
         id: &SelectionId,
     ) -> bool {
-        self.selections.get(id).is_some_and(|selection| {
-            selection.workers.is_empty() || now >= selection.admitted_at + READMIT_MS
-        })
+        let selection = self.selections.get(id);
+        selection.is_some_and(|selection| now >= selection.readmit_at)
     }
 
     /// Adds a worker to a selection. `admitted` must be set if [`Self::needs_admission`].
@@ -150,12 +156,15 @@ impl Work {
         });
 
         // Otherwise workers are already waiting, so nothing can be delivered now.
+        let may_deliver = admitted.is_some() || selection.workers.len() == 1;
         if let Some(admitted) = admitted {
             self.set_topics(&id.0, &mut selection, admitted);
-            selection.admitted_at = now;
+            selection.readmit_at = now + READMIT_MS;
             for topic in selection.admitted.ranks.keys() {
                 self.serve_topic(now, &QueueId::new(&id.0, *topic), next, actions);
             }
+        }
+        if may_deliver {
             self.deliver_any(now, &id.0, &mut selection, next, actions);
         }
         self.put_back(now, id, selection);
@@ -175,6 +184,7 @@ impl Work {
 
         let own = self.selections_of(&queue.group);
         let ids: Vec<SelectionId> = own
+            .filter(|(_, selection)| !selection.workers.is_empty())
             .filter(|(_, selection)| selection.admitted.ranks.contains_key(&queue.topic))
             .map(|(id, _)| id.clone())
             .collect();
@@ -208,7 +218,14 @@ impl Work {
                 self.deliver_any(now, &id.0, &mut selection, next, actions);
                 self.time_out_workers(now, &id.0, &mut selection, next);
                 self.put_back(now, &id, selection);
-            } else if now < selection.used_at + IDLE_MS && idle < IDLE_MAX {
+                continue;
+            }
+
+            let is_kept = now < selection.used_at + IDLE_MS && idle < IDLE_MAX;
+            if !is_kept || now >= selection.readmit_at {
+                self.release_topics(&id.0, &mut selection);
+            }
+            if is_kept {
                 idle += 1;
                 self.selections.insert(id, selection);
             }
@@ -219,9 +236,27 @@ impl Work {
     fn put_back(&mut self, now: Mono, id: &SelectionId, mut selection: Selection) {
         selection.used_at = now;
         if selection.workers.is_empty() {
-            self.set_topics(&id.0, &mut selection, Admitted::default());
+            selection.awaited.clear();
         }
         self.selections.insert(id.clone(), selection);
+    }
+
+    /// Makes a group's selections without workers give up their topics, which then no longer count
+    /// as in use.
+    pub(in crate::group::coordinator) fn release_idle_selections(&mut self, group: &GroupId) {
+        let idle: Vec<(SelectionId, Selection)> = self
+            .selections
+            .extract_if(ids_of(group), |_, selection| selection.workers.is_empty())
+            .collect();
+        for (id, mut selection) in idle {
+            self.release_topics(group, &mut selection);
+            self.selections.insert(id, selection);
+        }
+    }
+
+    fn release_topics(&mut self, group: &GroupId, selection: &mut Selection) {
+        self.set_topics(group, selection, Admitted::default());
+        selection.readmit_at = 0;
     }
 
     fn set_topics(&mut self, group: &GroupId, selection: &mut Selection, admitted: Admitted) {
@@ -251,6 +286,9 @@ impl Work {
         while let Some(worker) = selection.workers.get(passed).copied() {
             let Some((id, worked)) = self.take_any(now, group, selection, worker, actions) else {
                 if selection.awaited.is_empty()
+                    && self
+                        .ready_of(group, selection)
+                        .any(|(.., topic)| topic.has_suspects())
                     && self.held_by(group, selection, worker) != Holding::Nothing
                 {
                     passed += 1;
@@ -295,7 +333,7 @@ impl Work {
         actions: &mut Vec<Action>,
     ) -> Option<(QueueId, Worked)> {
         let mut ready: Vec<(bool, usize, u64, TopicId)> = self
-            .topics_of(group, selection)
+            .ready_of(group, selection)
             .filter(|(.., topic)| topic.may_deliver())
             .map(|(id, rank, topic)| {
                 let is_unreadable = !topic.has_readable_job(self.entry(id));
@@ -428,9 +466,20 @@ impl Work {
         })
     }
 
+    /// Like [`Self::topics_of`], but leaves out the topics that have no ready job.
+    fn ready_of<'a>(
+        &'a self,
+        group: &GroupId,
+        selection: &'a Selection,
+    ) -> impl Iterator<Item = (TopicId, usize, &'a Topic)> {
+        self.ready.range(QueueId::all_of(group)).filter_map(|id| {
+            let rank = selection.admitted.ranks.get(&id.topic)?;
+            Some((id.topic, *rank, self.topics.get(id)?))
+        })
+    }
+
     fn selections_of(&self, group: &GroupId) -> impl Iterator<Item = (&SelectionId, &Selection)> {
-        self.selections
-            .range((group.clone(), 0)..=(group.clone(), u64::MAX))
+        self.selections.range(ids_of(group))
     }
 
     /// Counts the workers of all selections that include a topic.
@@ -490,7 +539,7 @@ impl Work {
             .extract_if(.., |id, selection| is_dropped(&id.0, selection))
             .collect();
         for ((group, _), mut selection) in dropped {
-            self.set_topics(&group, &mut selection, Admitted::default());
+            self.release_topics(&group, &mut selection);
             self.takers -= selection.workers.len();
             for ticket in selection.tickets() {
                 let outcome = outcome.clone();

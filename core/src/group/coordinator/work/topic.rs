@@ -41,7 +41,7 @@ pub(super) struct Topic {
     pub(super) configured: bool,
     pub(super) queues: BTreeMap<u32, Queue>,
     pub(super) takers: VecDeque<Taker>,
-    /// How many selections have workers that wait for this topic among others.
+    /// How many selections have admitted this topic. Their workers wait, or have just been served.
     pub(super) selections: usize,
     /// The progress of the current scan in each partition that it has a result of.
     frontiers: BTreeMap<u32, Frontier>,

@@ -104,7 +104,7 @@ impl Topic {
         self.pacer.allowance(self.settings.rate) == Some(0) && self.has_ready()
     }
 
-    pub(super) fn has_ready(&self) -> bool {
+    pub(in crate::group::coordinator::work) fn has_ready(&self) -> bool {
         self.queues.values().any(Queue::has_ready)
     }
 }
