@@ -179,7 +179,7 @@ pub const EVENT_STREAMS_MAX: usize = 64;
 pub const STREAMS_MAX: usize = 256;
 /// Default of the broker's `--max-streams`. That many streams fit into the chart's memory limit.
 pub const STREAMS_DEFAULT: usize = 16_384;
-/// Maximum number of partitions in all the topics that one selector matches.
+/// A reader of a selector gets no further topic once it has this many partitions.
 pub const SELECTED_PARTITIONS_MAX: usize = 1_000;
 /// Maximum size of the records that a stream sends in one chunk, in bytes. A chunk can always hold
 /// one record, whatever its size.

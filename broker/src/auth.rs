@@ -18,6 +18,7 @@ pub use scram::Algorithm as ScramAlgorithm;
 use crate::cooldown::Cooldown;
 use account::Accounts;
 use oidc::Issuers;
+pub(crate) use principal::Visibility;
 use pubsub_client::peer_auth::PeerSecret;
 use pubsub_client::ticket::{self, Claims, Kind, TICKET_PREFIX};
 use pubsub_core::access::accounts::{AccountPolicy, AccountToken};

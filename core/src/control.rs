@@ -16,7 +16,7 @@ mod election;
 mod event;
 mod extras;
 #[cfg(test)]
-mod fixture;
+pub(crate) mod fixture;
 mod forget;
 mod found_anew;
 pub mod gossip;

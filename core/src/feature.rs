@@ -110,6 +110,8 @@ pub enum Feature {
     LargeQueues,
     /// A worker can choose the timeout of a delivery.
     DeliveryTimeouts,
+    /// The image holds the order in which topics were created.
+    TopicAges,
 }
 
 impl Feature {
@@ -165,6 +167,7 @@ impl Feature {
             | Self::LargeQueues
             | Self::NegativeOffsets
             | Self::SelectorRemoval
+            | Self::TopicAges
             | Self::ReservedSelectors => 10,
         }
     }

@@ -50,11 +50,13 @@ pub enum Pool {
     DeadLetterWriters,
     /// The administrative changes that wait for the controller at a broker.
     AdminChanges,
+    /// The topics of the selector that is nearest to its limit, in percent of that limit.
+    SelectedTopics,
 }
 
 impl Pool {
     /// All pools.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::Metadata,
         Self::Grants,
         Self::TransactionalIds,
@@ -71,15 +73,17 @@ impl Pool {
         Self::LagSeries,
         Self::DeadLetterWriters,
         Self::AdminChanges,
+        Self::SelectedTopics,
     ];
 
     /// The pools that cluster health watches, because they refuse work until someone acts.
-    pub const WATCHED: [Self; 5] = [
+    pub const WATCHED: [Self; 6] = [
         Self::Metadata,
         Self::Grants,
         Self::WaitingWorkers,
         Self::QueueMemory,
         Self::DelayedPublishes,
+        Self::SelectedTopics,
     ];
 
     /// Returns the pool's name in metrics.
@@ -101,6 +105,7 @@ impl Pool {
             Self::LagSeries => "lag_series",
             Self::DeadLetterWriters => "dead_letter_writers",
             Self::AdminChanges => "admin_changes",
+            Self::SelectedTopics => "selected_topics",
         }
     }
 }

@@ -5,7 +5,7 @@
 //! a topic's id, in hexadecimal. Each partition has its next offset, or `x` if it has none.
 
 use crate::ids::{Offset, TopicId};
-use crate::limits::SELECTED_PARTITIONS_MAX;
+use crate::limits::{PARTITIONS_MAX, SELECTED_PARTITIONS_MAX};
 use crate::mirror::Inherited;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -48,9 +48,11 @@ impl Position {
             topics: parts.map(topic).collect::<Option<_>>()?,
         };
 
-        // A broker with older metadata keeps the topics that it does not know, and adds its own.
+        // A reader's last topic can cross the limit. A broker with older metadata keeps the topics
+        // that it does not know, and adds its own.
+        let selected_max = SELECTED_PARTITIONS_MAX + PARTITIONS_MAX as usize;
         let partitions: usize = position.topics.values().map(Vec::len).sum();
-        (partitions <= 2 * SELECTED_PARTITIONS_MAX).then_some(position)
+        (partitions <= 2 * selected_max).then_some(position)
     }
 
     /// Returns where the reader continues in a partition.
@@ -160,7 +162,7 @@ mod tests {
 
     #[test]
     fn other_texts_are_rejected() {
-        let long = format!("1_a-{}", ["0"; 2_001].join("."));
+        let long = format!("1_a-{}", ["0"; 4_001].join("."));
         let overflow = "1_a-9223372036854775808";
         for text in ["", "0:5@abc.1", "1_a", "1_a--1", "1_z-1", overflow, &long] {
             assert_eq!(Position::parse(text), None, "{text}");

@@ -26,7 +26,7 @@ pub const NEXT_OFFSET_HEADER: &str = "x-pubsub-next-offset";
 pub struct PolledTopics {
     /// In order of offset within each partition.
     pub records: Vec<SelectedRecord>,
-    /// Every topic that matches. Empty if none does yet.
+    /// Every topic that matches, except those in `warnings`. Empty if none does yet.
     pub topics: Vec<SelectedTopic>,
     /// Opaque. Send it as `position` with the next poll, to continue after these records.
     pub position: String,
@@ -34,6 +34,9 @@ pub struct PolledTopics {
     pub member_epoch: u64,
     /// A membership ends unless it is renewed within this time, in ms.
     pub session_timeout_ms: u64,
+    /// Which matching topics are not read, because there are too many.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// A record and the name of its topic.

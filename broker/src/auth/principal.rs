@@ -12,6 +12,33 @@ const GROUPS_OMITTED: &str = "; no grant for a user group applies, because the i
     out of the token (group overage: Entra ID does this above 200 groups). Have the issuer send only the \
     groups that are assigned to the application, or use app roles";
 
+/// What a principal may see at one point in time.
+#[derive(Clone)]
+pub(crate) enum Visibility {
+    All,
+    Granted(Arc<Rights>),
+    Nothing,
+}
+
+impl Visibility {
+    pub(crate) fn shows(&self, shown: impl Fn(&Rights) -> bool) -> bool {
+        match self {
+            Self::All => true,
+            Self::Granted(rights) => shown(rights),
+            Self::Nothing => false,
+        }
+    }
+
+    /// Returns whether the two certainly show the same, without comparing their grants.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Granted(own), Self::Granted(other)) => Arc::ptr_eq(own, other),
+            (Self::All, Self::All) | (Self::Nothing, Self::Nothing) => true,
+            _ => false,
+        }
+    }
+}
+
 impl Principal {
     /// Returns the caller's identity and rights, or the reason why the caller is denied. Returns
     /// `None` for a principal whose token is not checked, such as the system, or any client while
@@ -300,15 +327,18 @@ impl Principal {
     /// principal's rights. Unlike [`Principal::check`], this logs nothing, because omitting an
     /// entry from a listing is not a denial.
     fn lists(&self, shown: impl Fn(&Rights) -> bool) -> bool {
+        self.visibility().shows(shown)
+    }
+
+    pub(crate) fn visibility(&self) -> Visibility {
         match self {
-            Self::Somebody { access, known, .. } => {
-                access.only_warns()
-                    || access
-                        .valid(known)
-                        .is_ok_and(|subject| shown(&access.rights(subject)))
-            }
-            Self::Undecided | Self::EndUser { .. } => false,
-            Self::System | Self::Anybody => true,
+            Self::Somebody { access, .. } if access.only_warns() => Visibility::All,
+            Self::Somebody { access, known, .. } => match access.valid(known) {
+                Ok(subject) => Visibility::Granted(access.rights(subject)),
+                Err(_) => Visibility::Nothing,
+            },
+            Self::Undecided | Self::EndUser { .. } => Visibility::Nothing,
+            Self::System | Self::Anybody => Visibility::All,
         }
     }
 

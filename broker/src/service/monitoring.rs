@@ -114,6 +114,7 @@ pub(crate) fn show_pools(service: &Service) {
     pools.set(Pool::ResponseMemory, responses, Priority::Other.ceiling());
     let delayed = service.delayed.fullest();
     pools.set(Pool::DelayedPublishes, delayed, DELAY_WAITING_MAX);
+    pools.set(Pool::SelectedTopics, service.selections.fullest(), 100);
     service.quotas.show_waiting_changes();
     show_fetch_sessions(service);
 

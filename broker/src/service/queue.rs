@@ -5,7 +5,7 @@ pub(crate) mod dead_letters;
 mod jobs;
 pub(crate) mod open;
 pub(crate) mod redrive;
-mod selected;
+pub(super) mod selected;
 pub(crate) mod settings;
 pub(crate) mod share;
 

@@ -57,6 +57,7 @@ pub(super) async fn run(client: &Client, args: &SubscribeArgs) -> Result<(), Fai
     let mut run = Run {
         args,
         reported: None,
+        warnings: Vec::new(),
         ends: BTreeMap::new(),
     };
     delivery::run(args, subscribe, async |out| run.run(out).await).await
@@ -93,6 +94,8 @@ struct Run<'a> {
     args: &'a SubscribeArgs,
     /// The status of each topic as last reported to the user.
     reported: Option<BTreeMap<TopicId, String>>,
+    /// The warnings of the last poll.
+    warnings: Vec<String>,
     /// The end offset that each partition had when it was first read.
     ends: BTreeMap<(TopicId, u32), Offset>,
 }
@@ -116,6 +119,7 @@ impl Run<'_> {
             };
             out.source.delivered = 0;
             self.report(&polled.topics);
+            self.report_omitted(&polled.warnings)?;
             if polled.records.is_empty() && self.args.show_idle {
                 say("[idle] no records");
             }
@@ -168,6 +172,19 @@ impl Run<'_> {
             }
         }
         self.reported = Some(lines);
+    }
+
+    /// Reports new warnings about topics that are left out. With `--until-end` that is a failure,
+    /// because the output would look complete.
+    fn report_omitted(&mut self, warnings: &[String]) -> Result<(), Failure> {
+        for warning in warnings.iter().filter(|it| !self.warnings.contains(it)) {
+            if self.args.until_end {
+                return Err(Failure::local(escaped(warning).into_owned()));
+            }
+            self.args.warn(&escaped(warning));
+        }
+        self.warnings = warnings.to_vec();
+        Ok(())
     }
 
     /// Returns whether every assigned partition has been read to the end that it first had. A

@@ -88,7 +88,8 @@ impl TopicsConsumer {
     /// [`ConsumerConfig::work_max`].
     ///
     /// If a broker fails, the consumer continues with another one, without gaps or duplicates. A
-    /// topic that cannot be read has an `error` in [`PolledTopics::topics`].
+    /// topic that cannot be read has an `error` in [`PolledTopics::topics`]. If too many topics
+    /// match, [`PolledTopics::warnings`] says which are left out.
     ///
     /// # Errors
     /// See [`ConsumeError`]. The position is kept.

@@ -96,7 +96,7 @@ export class SelectedTopics {
     return { method: 'GET', path: '/poll', query, patienceMs: waitMs + RESPONSE_SLACK_MS, signal };
   }
 
-  /** @param {{ records: any[], topics: Topic[], position: string, member_epoch: number, session_timeout_ms: number }} polled */
+  /** @param {{ records: any[], topics: Topic[], position: string, member_epoch: number, session_timeout_ms: number, warnings?: string[] }} polled */
   #accept(polled) {
     this.#position = polled.position;
     this.#topics = new Map(polled.topics.map((topic) => [topic.topic, topic]));
@@ -112,6 +112,9 @@ export class SelectedTopics {
     const { cooldown, settings } = this.#transport;
     for (const { topic, error } of polled.topics) {
       if (error && cooldown.isDue([this.#selector, topic, 'unreadable'])) settings.log(`pubsub: cannot read ${topic}, retrying: ${error}`);
+    }
+    for (const warning of polled.warnings ?? []) {
+      if (cooldown.isDue([warning])) settings.log(`pubsub: ${warning}`);
     }
   }
 

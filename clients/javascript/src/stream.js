@@ -33,7 +33,7 @@ import { judge } from './transport.js';
 /** @typedef {{ topic: string, topic_id?: string, partition: number, offset: number }} Position */
 
 /**
- * What a stream tells: `kind` is `record`, `control`, `rebalance` or what newer brokers send.
+ * What a stream tells: `kind` is `record`, `control`, `rebalance`, `warning` or what newer brokers send.
  * @template [T=any]
  * @typedef {{ kind: string, data: any, id?: string, record?: ConsumerRecord<T> }} StreamEvent
  */
@@ -425,6 +425,8 @@ export class Stream {
 
   /** The same in a stream of a selector, where each such event is about one topic. @param {string} kind @param {any} data */
   #noteTopicStatus(kind, data) {
+    const { cooldown, settings } = this.#transport;
+    if (kind === 'warning' && cooldown.isDue([data.message])) settings.log(`pubsub: ${data.message}`);
     if (kind !== 'control' && kind !== 'rebalance') return;
     const { topic } = data;
 

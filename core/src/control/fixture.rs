@@ -83,7 +83,7 @@ pub(super) fn config(replication_factor: u32, min_isr: u32) -> StoredConfig {
 
 /// Returns the operation that adds a topic with one partition. The partition has the given
 /// replicas, all of them in sync, and the first replica is the leader.
-pub(super) fn add_topic(name: &str, min_isr: u32, replicas: &[u32]) -> Op {
+pub(crate) fn add_topic(name: &str, min_isr: u32, replicas: &[u32]) -> Op {
     let replicas: Vec<_> = replicas.iter().map(|id| BrokerId(*id)).collect();
     let partition = PartitionEntry {
         leader: Some(replicas[0]),
@@ -102,6 +102,7 @@ pub(super) fn add_topic(name: &str, min_isr: u32, replicas: &[u32]) -> Op {
         config: config(factor, min_isr),
         partitions: vec![partition],
         grown: false,
+        created: None,
         mirroring: Default::default(),
     };
     let id = TopicId(Uuid::from_u128(name.bytes().map(u128::from).sum()));

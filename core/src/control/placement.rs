@@ -308,6 +308,7 @@ fn internal_topic(image: &Image, name: &str, partitions: u32, target: usize) -> 
         config,
         partitions,
         grown: false,
+        created: None,
         mirroring: Default::default(),
     });
     vec![Op::AddTopic { id, entry }]

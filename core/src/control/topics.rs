@@ -116,6 +116,7 @@ pub(super) fn create(
         partitions,
         grown: false,
         mirroring: Default::default(),
+        created: image.has(Feature::TopicAges).then_some(image.at.version),
     });
     check_metadata_size(image, name, 0, entry.bytes())?;
 
@@ -303,6 +304,7 @@ pub(super) fn alter(
             partitions,
             grown: entry.grown,
             mirroring: entry.mirroring.clone(),
+            created: entry.created,
         };
         check_metadata_size(image, name, entry.bytes(), after.bytes())?;
     }

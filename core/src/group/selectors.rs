@@ -3,6 +3,10 @@
 //! The broker that a client is connected to resolves the selector, because only that broker knows
 //! the client's grants. The coordinator therefore never adds a topic to what a request lists.
 
+mod limit;
+
+pub use limit::Limit;
+
 use super::work::{SettingsChange, Take, Worked, hash_of_key};
 use crate::ids::{Offset, TopicId, TopicName};
 use crate::selector::Selector;

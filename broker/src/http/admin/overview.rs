@@ -16,6 +16,7 @@ use pubsub_core::control::{Refusal, Status};
 use pubsub_core::health::assessment::{Cause, Fault};
 use pubsub_core::ids::BrokerId;
 use pubsub_core::limits::GROUPS_TOPIC;
+use pubsub_core::pool::Pool;
 use pubsub_core::wire::admin::BrokerDescription;
 use pubsub_core::wire::error::Problem;
 use serde::Serialize;
@@ -193,7 +194,11 @@ impl Health {
             .chain(certificates.iter().filter_map(|expiry| expiry.warning(now)))
             .collect();
         let safe = risks.without_vote.is_empty() && risks.disk_full.is_empty() && faults.is_empty();
-        let has_room = assessment.full_pools.values().all(|percent| *percent < 100);
+        // Any reader can choose a wide selector, and it affects no other.
+        let has_room = assessment
+            .full_pools
+            .iter()
+            .all(|(pool, percent)| *percent < 100 || pool == Pool::SelectedTopics.name());
         let status = match (
             fine,
             safe && has_room && down.is_empty() && behind.count == 0,
@@ -226,6 +231,12 @@ fn quarantine_warning((id, bytes): (&BrokerId, &u64)) -> String {
 }
 
 fn pool_warning((pool, percent): (&String, &u64)) -> String {
+    if pool == Pool::SelectedTopics.name() {
+        return format!(
+            "a selector matches {percent} % of what its reader can have, and above 100 % \
+             the newest are not read; the brokers' logs name it, and docs/guides/wildcards.md has the limits"
+        );
+    }
     format!(
         "the shared pool {pool} is at {percent} % of its limit; docs/operations/quotas.md says \
          what it refuses, and how to free it"

@@ -118,6 +118,10 @@ pub(super) async fn poll(app: &App, cx: &Context, wanted: &PollOptions) -> Servi
     write_value(&mut out, member_epochs.values().max().copied().unwrap_or(0));
     out.extend_from_slice(b",\"session_timeout_ms\":");
     write_value(&mut out, GROUP_SESSION_MS);
+    if let Some(warning) = poll.warning {
+        out.extend_from_slice(b",\"warnings\":");
+        write_value(&mut out, [warning]);
+    }
     out.push(b'}');
     Ok(leased(lease, "application/json", out))
 }

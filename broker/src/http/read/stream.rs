@@ -24,6 +24,7 @@ use axum::extract::State;
 use axum::response::Response;
 use http::Method;
 use pubsub_core::group::Reader;
+use pubsub_core::group::selectors::Limit;
 use pubsub_core::group::stream::EventId;
 use pubsub_core::peer::Start;
 use pubsub_core::position::Position;
@@ -112,7 +113,8 @@ async fn open_topic(app: &App, name: &str, call: Call) -> ServiceResult<Response
 ///
 /// The events are those of `GET /topics/{topic}/stream`. Each `record` event also has `topic` and `topic_id`,
 /// and each topic has its own `control` and `rebalance` events. A topic that starts to match later is read from its
-/// first record. Event ids are opaque. Without `group_id` or `consumer_id`, the topics may have 128 partitions.
+/// first record. Event ids are opaque. Without `group_id` or `consumer_id`, a new stream may have 128 partitions.
+/// While a matching topic is left out, a `warning` event with a `message` follows the `control` events.
 #[utoipa::path(
     get, path = "/stream", tag = "read",
     params(
@@ -156,7 +158,7 @@ async fn open_selector(app: &App, call: Call) -> ServiceResult<Response> {
     }
 
     if call.method == Method::HEAD {
-        select_topics(app, &call.cx, &selector).await?;
+        select_topics(app, &call.cx, &selector, Limit::GENERAL).await?;
         return Ok(events(Body::empty()));
     }
     let source = Source::Selector(selector, resumed);

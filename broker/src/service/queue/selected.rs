@@ -1,5 +1,10 @@
 //! Taking jobs from several topics.
 
+mod resolved;
+
+pub(in crate::service) use resolved::ResolvedTakes;
+pub(super) use resolved::resolve;
+
 use super::{
     COORDINATOR_WAIT, Delivery, Taking, UNREAD_PAUSE, next_wait_ms, no_result, receipts_of,
 };
@@ -8,17 +13,15 @@ use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
 use crate::service::groups::patterns::{allow_selectors, refusal};
 use crate::service::limits::memory::Lease;
-use crate::service::read::selection::{await_image_after, select_topics};
-use crate::service::topics::Topic;
-use pubsub_core::access::DEAD_LETTERS;
-use pubsub_core::group::selectors::{
-    Candidate, LeftOut, Operation, SelectorReply, TakeAny, WorkedAny, digest,
-};
+use crate::service::read::selection::{await_image_after, note_use};
+use pubsub_core::group::selectors::{LeftOut, Operation, SelectorReply, TakeAny, WorkedAny};
 use pubsub_core::group::work::{Take, WaitingFor, Worked};
 use pubsub_core::group::{Reader, requests};
-use pubsub_core::ids::{GroupId, TopicId, TopicName};
+use pubsub_core::ids::{GroupId, TopicName};
 use pubsub_core::selector::Selector;
 use pubsub_core::wire::work::TakeBody;
+use resolved::Resolved;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -38,14 +41,6 @@ struct TakingAny {
     priority: bool,
     take: Take,
     deadline: Instant,
-}
-
-/// The topics that the selector matches in one version of the metadata, which includes the grants.
-struct Resolved {
-    version: u64,
-    topics: Vec<Topic>,
-    candidates: Vec<Candidate>,
-    digest: u64,
 }
 
 /// Waits for jobs of the topics that `selector` matches.
@@ -82,7 +77,7 @@ pub(super) async fn take(
     super::allow_timeout(service, take.ack_wait_ms).await?;
     service
         .quotas
-        .admit_read(cx, &resolved.topics, taking.deadline)
+        .admit_read(cx, &resolved.per_tenant, taking.deadline)
         .await?;
 
     // Run in a separate task that continues if the client disconnects, because jobs already
@@ -90,20 +85,6 @@ pub(super) async fn take(
     let (respond, response) = oneshot::channel();
     tokio::spawn(taking.run(resolved, respond));
     response.await.unwrap_or_else(|_| Err(no_result()))
-}
-
-/// Returns the topics that `selector` matches and that can be work queues, with the version of the
-/// metadata.
-pub(super) async fn queue_topics(
-    service: &Service,
-    cx: &Context,
-    selector: &Selector,
-) -> ServiceResult<(Vec<Topic>, u64)> {
-    let selection = select_topics(service, cx, selector).await?;
-    if let Some(internal) = selection.topics.iter().find(|it| it.name.is_internal()) {
-        service.user_topic(cx, internal.name.as_str()).await?;
-    }
-    Ok((selection.topics, selection.version))
 }
 
 /// Returns a warning for each topic that the coordinator has left out.
@@ -115,33 +96,19 @@ pub(super) fn warnings_of(left_out: &[(TopicName, LeftOut)]) -> Vec<String> {
 }
 
 impl TakingAny {
-    async fn resolve(&self) -> ServiceResult<Resolved> {
-        let (topics, version) = queue_topics(&self.service, &self.cx, &self.selector).await?;
-        let holds_dead_letters = |topic: &Topic| topic.name.as_str().ends_with(DEAD_LETTERS);
-        if topics.iter().any(holds_dead_letters) {
-            self.service.request_queue_history();
+    async fn resolve(&self) -> ServiceResult<Arc<Resolved>> {
+        let Self {
+            service, selector, ..
+        } = self;
+        let resolved = resolve(service, &self.cx, selector, self.priority).await?;
+        note_use(service, selector, &resolved.selection);
+        if resolved.has_dead_letters {
+            service.request_queue_history();
         }
-
-        let candidate = |topic: &Topic| {
-            let rank = self.selector.rank(topic.name.as_str());
-            Candidate {
-                topic: topic.id,
-                name: topic.name.clone(),
-                partitions: topic.partitions(),
-                rank: rank.filter(|_| self.priority).unwrap_or_default(),
-                only: None,
-            }
-        };
-        let candidates: Vec<Candidate> = topics.iter().map(candidate).collect();
-        Ok(Resolved {
-            version,
-            digest: digest(&self.selector, &candidates),
-            topics,
-            candidates,
-        })
+        Ok(resolved)
     }
 
-    async fn run(self, resolved: Resolved, respond: oneshot::Sender<ServiceResult<Delivery>>) {
+    async fn run(self, resolved: Arc<Resolved>, respond: oneshot::Sender<ServiceResult<Delivery>>) {
         let (result, source) = match self.wait(resolved, &respond).await {
             Ok((delivery, source)) => (Ok(delivery), source),
             Err(error) => (Err(error), None),
@@ -162,14 +129,14 @@ impl TakingAny {
     /// and the take from the topic of its jobs.
     async fn wait(
         &self,
-        mut resolved: Resolved,
+        mut resolved: Arc<Resolved>,
         respond: &oneshot::Sender<ServiceResult<Delivery>>,
     ) -> ServiceResult<(Delivery, Option<Taking>)> {
         let mut lists_topics = false;
         while Instant::now() < self.deadline + COORDINATOR_WAIT {
             self.cx.may_use_group(self.group.as_str())?;
             let version = self.service.current_image().map(|image| image.at.version);
-            if version != Some(resolved.version) {
+            if version != Some(resolved.selection.version) {
                 resolved = self.resolve().await?;
             }
 
@@ -180,7 +147,7 @@ impl TakingAny {
                 SelectorReply::NeedsCandidates => continue,
                 SelectorReply::NewTopic => {
                     let until = Instant::now() + METADATA_WAIT;
-                    await_image_after(&self.service, resolved.version, until).await;
+                    await_image_after(&self.service, resolved.selection.version, until).await;
                     continue;
                 }
                 other => return Err(refusal(&other)),
@@ -250,14 +217,14 @@ impl TakingAny {
             worked: reply.worked.clone(),
             lease: read.lease,
             is_selected: true,
-            warnings: self.warnings(reply),
+            warnings: self.warnings(resolved, reply),
         };
         Ok(Some((delivery, source)))
     }
 
     fn without_jobs(&self, resolved: &Resolved, reply: WorkedAny) -> Delivery {
-        let mut warnings = self.warnings(&reply);
-        if resolved.topics.is_empty() {
+        let mut warnings = self.warnings(resolved, &reply);
+        if resolved.candidates.is_empty() {
             warnings.push(NO_MATCH.to_owned());
         }
 
@@ -265,7 +232,11 @@ impl TakingAny {
             taken: vec![],
             ..reply.worked
         };
-        worked.waiting_for.get_or_insert(WaitingFor::Unknown);
+        let waiting_for = worked.waiting_for.get_or_insert(WaitingFor::Unknown);
+        // An omitted topic may have jobs, so a worker must not take the queue for drained.
+        if *waiting_for == WaitingFor::Records && resolved.selection.warning.is_some() {
+            *waiting_for = WaitingFor::Unknown;
+        }
 
         let topic = resolved.find(reply.topic).map(|topic| &topic.name);
         let topic = topic.filter(|name| self.cx.lists_topic(name.as_str()));
@@ -284,15 +255,11 @@ impl TakingAny {
         }
     }
 
-    fn warnings(&self, reply: &WorkedAny) -> Vec<String> {
+    fn warnings(&self, resolved: &Resolved, reply: &WorkedAny) -> Vec<String> {
         let mut left_out = reply.left_out.clone();
         left_out.retain(|(name, _)| self.cx.lists_topic(name.as_str()));
-        warnings_of(&left_out)
-    }
-}
-
-impl Resolved {
-    fn find(&self, id: Option<TopicId>) -> Option<&Topic> {
-        self.topics.iter().find(|topic| Some(topic.id) == id)
+        let mut warnings = warnings_of(&left_out);
+        warnings.extend(resolved.selection.warning.clone());
+        warnings
     }
 }

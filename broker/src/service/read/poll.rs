@@ -9,7 +9,9 @@ use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::read::fetch::rotation::Filled;
 use crate::service::read::fetch::{Cursor, Reading, beyond, is_beyond, nobody};
-use crate::service::read::reader::{Identity, RENEW_EVERY, ReaderSession, STANDBY_PAUSE, is_gone};
+use crate::service::read::reader::{
+    Identity, RENEW_EVERY, ReaderSession, STANDBY_PAUSE, Selecting, is_gone,
+};
 use crate::service::read::selection::await_image_after;
 use crate::service::topics::Topic;
 use pubsub_core::filter::Filter;
@@ -61,6 +63,8 @@ pub(crate) struct Poll<'a> {
     /// The version of the metadata in which a selector matched `topics`.
     version: u64,
     pub(crate) topics: Vec<Topic>,
+    /// Says which matching topics are not among `topics`, if any.
+    pub(crate) warning: Option<String>,
     pub(crate) assignment: Assignment,
     /// With a selector, the reader's position before the returned records.
     pub(crate) position: Option<Position>,
@@ -74,6 +78,7 @@ impl<'a> Poll<'a> {
             deadline: Instant::now() + wanted.timeout,
             version: 0,
             topics: Vec::new(),
+            warning: None,
             assignment: Assignment::default(),
             position: wanted.position.clone(),
         }
@@ -126,10 +131,16 @@ impl<'a> Poll<'a> {
                 self.assignment.cursors = one.cursors(session, &self.topics[0], deadline).await?;
             }
             Source::Selector(selector, from) => {
-                let selection = session.select(selector).await?;
+                let is_first = self.position.is_none();
+                let how = Selecting {
+                    lacks_position: is_first,
+                    ..Selecting::default()
+                };
+                let selection = session.select(selector, how).await?;
                 let mut position = self.position.clone().unwrap_or_default();
                 selection.inherit(&mut position);
                 (self.topics, self.version) = (selection.topics, selection.version);
+                self.warning = selection.warning;
 
                 let reader = SelectedReader {
                     session,
@@ -137,7 +148,6 @@ impl<'a> Poll<'a> {
                     from: *from,
                     deadline,
                 };
-                let is_first = self.position.is_none();
                 let assigned = reader.assign(&self.topics, self.version, &mut position, is_first);
                 self.assignment = Box::pin(assigned).await?;
                 self.position = Some(position);
@@ -215,7 +225,7 @@ impl<'a> Poll<'a> {
                 return std::future::pending().await;
             }
 
-            match self.session.select(selector).await {
+            match self.session.select(selector, Selecting::default()).await {
                 Ok(selection) if shape(&selection.topics) == known => version = selection.version,
                 Ok(_) | Err(_) => return,
             }

@@ -5,9 +5,10 @@ use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, consumer_required, group as group_error};
 use crate::service::read::fetch::{Reading, sticky};
-use crate::service::read::selection::{Selection, select_topics};
+use crate::service::read::selection::{Selection, note_use, select_topics};
 use crate::service::topics::Topic;
 use pubsub_core::feature::Feature;
+use pubsub_core::group::selectors::Limit;
 use pubsub_core::group::{CommitOffset, Held, JoinTopic, Joined, Reader, requests};
 use pubsub_core::ids::{ConsumerId, GroupId, TopicPartition};
 use pubsub_core::limits::{GROUP_SESSION_MS, INSTANCE_BYTES_MAX};
@@ -24,9 +25,6 @@ pub(in crate::service) const RENEW_EVERY: Duration = Duration::from_millis(GROUP
 pub(in crate::service) const COORDINATOR_WAIT: Duration = Duration::from_secs(1);
 /// How many requests to coordinators or replicas one reader has in flight.
 pub(in crate::service) const IN_FLIGHT_MAX: usize = 64;
-/// The maximum number of topics that a selector may match for a member of a consumer group. Each
-/// join rebalances and stores the whole group, so more would occupy a coordinator that groups share.
-const MEMBER_TOPICS_MAX: usize = 200;
 
 /// Determines the kind of reader from a request's `group_id` and `consumer_id`.
 ///
@@ -73,6 +71,15 @@ pub(crate) struct Identity {
     pub(crate) instance: Option<String>,
     /// The last member epoch that the consumer received, if it was a member before.
     pub(crate) member_epoch: Option<u64>,
+}
+
+/// How a reader selects its topics.
+#[derive(Clone, Copy, Default)]
+pub(in crate::service) struct Selecting {
+    /// Whether the reader has sent neither a position nor an event id.
+    pub(in crate::service) lacks_position: bool,
+    /// Whether only event ids can hold the reader's position.
+    pub(in crate::service) needs_event_ids: bool,
 }
 
 /// How a reader joins a topic.
@@ -127,20 +134,26 @@ impl<'a> ReaderSession<'a> {
     /// Returns the topics that `selector` matches for this reader.
     ///
     /// # Errors
-    /// See [`select_topics`]; 422 if they are too many for a group.
-    pub(in crate::service) async fn select(self, selector: &Selector) -> ServiceResult<Selection> {
+    /// See [`select_topics`]; 422 if they are too many for a new anonymous reader. Any other reader
+    /// may have been running before they became too many, and gets those that fit.
+    pub(in crate::service) async fn select(
+        self,
+        selector: &Selector,
+        how: Selecting,
+    ) -> ServiceResult<Selection> {
         self.may_select()?;
-        let selection = select_topics(self.service, self.cx, selector).await?;
-        let count = selection.topics.len();
-        if self.who.reader.group().is_none() || count <= MEMBER_TOPICS_MAX {
-            return Ok(selection);
-        }
+        let limit = match self.who.reader {
+            _ if how.needs_event_ids => Limit::EVENT_ID,
+            Reader::Group(_) => Limit::MEMBER,
+            Reader::Consumer(_) | Reader::Anonymous => Limit::GENERAL,
+        };
+        let selection = select_topics(self.service, self.cx, selector, limit).await?;
 
-        let msg = format!(
-            "{count} topics match, and the limit for a consumer group is {MEMBER_TOPICS_MAX}: use a \
-             narrower pattern, workers, or a consumer_id without a group"
-        );
-        Err(ServiceError::field("value_error", &["topics"], msg))
+        if how.lacks_position && self.who.reader == Reader::Anonymous {
+            selection.require_within_limit()?;
+        }
+        note_use(self.service, selector, &selection);
+        Ok(selection)
     }
 
     /// Joins a group or renews the membership, and returns the reader's partitions with their

@@ -17,7 +17,7 @@ use crate::service::limits::memory::Lease;
 use crate::service::read::fetch::rotation::Filled;
 use crate::service::read::fetch::{beyond, is_beyond};
 use crate::service::read::offsets::end_of;
-use crate::service::read::reader::{Identity, ReaderSession};
+use crate::service::read::reader::{Identity, ReaderSession, Selecting};
 use crate::service::read::tails::Encode;
 use crate::service::topics::Topic;
 use at_tail::AtTail;
@@ -236,13 +236,18 @@ impl Follower {
         let Some(selected) = self.lanes.selected() else {
             return Ok(());
         };
-        let selection = self.session().select(&selected.selector).await?;
+        let how = Selecting {
+            lacks_position: false,
+            needs_event_ids: self.wanted.commits == Commits::Never,
+        };
+        let selection = self.session().select(&selected.selector, how).await?;
 
         if !self.lanes.have_layout_of(&selection.topics) {
             self.leave_tails();
             self.renew_at = Instant::now();
         }
-        self.lanes.select(selection, self.wanted.commits)
+        self.lanes.select(selection, self.wanted.commits);
+        Ok(())
     }
 
     fn next_control_at(&self) -> Instant {
@@ -316,7 +321,11 @@ async fn select_first(
 ) -> ServiceResult<Lanes> {
     let reader = &wanted.who.reader;
     let session = ReaderSession::new(service, cx, &wanted.who);
-    let selection = session.select(&selector).await?;
+    let how = Selecting {
+        lacks_position: resumed.is_none(),
+        needs_event_ids: wanted.commits == Commits::Never,
+    };
+    let selection = session.select(&selector, how).await?;
     let topics = &selection.topics;
 
     let first_topics = match reader {
@@ -326,6 +335,6 @@ async fn select_first(
     };
 
     let mut lanes = Lanes::of_selector(selector, resumed.unwrap_or_default(), first_topics);
-    lanes.select(selection, wanted.commits)?;
+    lanes.select(selection, wanted.commits);
     Ok(lanes)
 }

@@ -158,6 +158,7 @@ fn topic(name: &str) -> Arc<TopicEntry> {
         config: StoredConfig::with_copies(1, 1),
         partitions: Vec::new(),
         grown: false,
+        created: None,
         mirroring: Default::default(),
     })
 }

@@ -11,6 +11,7 @@ from typing import Any, AsyncIterator, Collection, Coroutine, Iterator, Mapping,
 
 import httpx
 
+from . import cooldown
 from .errors import UNNAMED, MemberFenced, PubsubError, Refused, TakenOver, TopicNotFound
 from .events import EventParser, Message
 from .member import ErrorWatch, Member, log_start
@@ -41,7 +42,7 @@ _V = TypeVar("_V")
 
 @dataclass(frozen=True)
 class StreamEvent:
-    """What a stream tells: `kind` is `record`, `control`, `rebalance` or what newer brokers send."""
+    """What a stream tells: `kind` is `record`, `control`, `rebalance`, `warning` or what newer brokers send."""
 
     kind: str
     data: Mapping[str, Any]
@@ -157,6 +158,8 @@ class StreamCore:
             _remember(self._epochs, topic, data["member_epoch"])
         if kind == "rebalance":
             self._rebalanced(topic, data)
+        if kind == "warning" and cooldown.is_due(data["message"]):
+            _LOG.warning("%s", data["message"])
         if kind != "record":
             return StreamEvent(kind, data, message.id)
 

@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
+from . import cooldown
 from .errors import (
     UNNAMED,
     MemberFenced,
@@ -181,6 +182,8 @@ class TopicsCore:
         for name, topic in topics.items():
             if topic.get("error") and not self._topics.get(name, {}).get("error"):
                 _LOG.warning("cannot read all of %s; retrying with each poll: %s", name, topic["error"])
+        for warning in filter(cooldown.is_due, polled.get("warnings", ())):
+            _LOG.warning("%s", warning)
 
         self._finished = {at: offset for at, offset in self._finished.items() if self._is_due(at, offset, topics.get(at[0]))}
         self._topics = topics

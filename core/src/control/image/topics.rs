@@ -23,6 +23,10 @@ pub struct TopicEntry {
     /// Whether the topic is frozen or a mirror. Used from [`crate::feature::Feature::Mirroring`].
     #[serde(default, skip_serializing_if = "Mirroring::is_unused")]
     pub mirroring: Mirroring,
+    /// The version of the metadata to which the topic was added. Set from
+    /// [`crate::feature::Feature::TopicAges`]; topics without it count as the oldest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created: Option<u64>,
 }
 
 impl TopicEntry {

@@ -205,6 +205,7 @@ impl World {
             config: StoredConfig::with_copies(3, 2),
             partitions: vec![entry; partitions],
             grown: false,
+            created: None,
             mirroring: Default::default(),
         };
         let image = Image {

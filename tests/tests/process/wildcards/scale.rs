@@ -1,7 +1,9 @@
-//! Selectors that match as many topics as they may.
+//! Selectors that match as many topics as they may, and more.
 
-use super::{create, each, get, poll, post};
+use super::{after, create, delete, each, get, poll, post};
+use anyhow::ensure;
 use futures::future::join_all;
+use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::{Cluster, Settings};
 use pubsub_tests::sse::EventStream;
 use serde_json::json;
@@ -31,15 +33,6 @@ async fn a_thousand_topics_can_be_polled_streamed_and_taken_from() {
         topics.extend(join_all(names.iter().map(|name| create(&cluster, name, "rf=1"))).await);
     }
     topics[TOPICS - 1].publish(1, "last").await;
-
-    let refused = get(
-        &cluster,
-        1,
-        "/poll?topics=many.*&group_id=polls&consumer_id=a",
-    )
-    .await;
-    let problem = refused.expect_problem(422, "VALIDATION_FAILED").to_string();
-    assert!(problem.contains("for a consumer group is 200"), "{problem}");
 
     let alone = poll(&cluster, 1, "topics=many.*&consumer_id=alone");
     let page = timed("poll with a consumer id", alone).await;
@@ -73,4 +66,58 @@ async fn a_thousand_topics_can_be_polled_streamed_and_taken_from() {
     let body = json!({"topics": "many.*", "group_id": "workers", "timeout_ms": 20_000});
     let taken = timed("take", post(&cluster, "/take", body)).await;
     assert_eq!(each(&taken.expect(200), "value"), ["last"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_topic_beyond_the_limit_ends_no_reader_and_is_read_once_it_fits() {
+    let settings = Settings {
+        brokers: 1,
+        voters: vec![1],
+        ..Settings::default()
+    };
+    let cluster = Arc::new(Cluster::ready(settings).await);
+    let old = create(&cluster, "full.old", "rf=1").await;
+    create(&cluster, "full.wide", "rf=1&partitions=999").await;
+    let take = async || {
+        let body = json!({"topics": "full.*", "group_id": "workers", "timeout_ms": 30_000});
+        post(&cluster, "/take", body).await.expect(200)
+    };
+    let mut readers = Vec::new();
+    for who in ["", "&consumer_id=alone", "&group_id=polls&consumer_id=a"] {
+        let query = format!("topics=full.*{who}");
+        let page = poll(&cluster, 1, &format!("{query}&timeout_ms=0")).await;
+        readers.push((format!("{query}&timeout_ms=30000"), page));
+    }
+    eventually("health warns", WAIT, async || {
+        let health = get(&cluster, 1, "/healthz/cluster").await.text();
+        ensure!(health.contains("a selector matches 100 %"), "{health}");
+        Ok(())
+    })
+    .await;
+
+    // By name, the new topic would come first.
+    let extra = create(&cluster, "full.extra", "rf=1").await;
+    extra.publish(1, "waited").await;
+    let idle = json!({"topics": "full.*", "group_id": "workers", "timeout_ms": 3_000});
+    let idle = post(&cluster, "/take", idle).await.expect(200);
+    assert_eq!(idle["waiting_for"], "unknown");
+    old.publish(1, "served").await;
+    let refused = get(&cluster, 1, "/poll?topics=full.*").await;
+    refused.expect_problem(422, "VALIDATION_FAILED");
+
+    let mut expect = async |value: &str, is_omitted: bool| {
+        let mut pages = vec![take().await];
+        for (query, page) in &mut readers {
+            *page = poll(&cluster, 1, &after(query, page)).await;
+            pages.push(page.clone());
+        }
+        for page in pages {
+            assert_eq!(each(&page, "value"), [value]);
+            let warnings = page["warnings"].to_string();
+            assert_eq!(warnings.contains("full.extra is left out"), is_omitted);
+        }
+    };
+    expect("served", true).await;
+    delete(&cluster, "full.wide").await;
+    expect("waited", false).await;
 }

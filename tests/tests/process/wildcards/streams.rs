@@ -139,7 +139,32 @@ async fn streams_of_a_group_share_topics_of_one_partition() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn more_partitions_than_an_event_id_holds_need_a_consumer_id() {
+async fn a_members_stream_resumes_without_a_new_topic_that_its_group_refuses() {
+    let cluster = CLUSTER.get().await;
+    let prefix = unique("refused");
+    let read = create(&cluster, &format!("{prefix}.a"), "rf=1").await;
+    let query = format!("topics={prefix}.*&group_id={prefix}&consumer_id=c");
+    let page = poll(&cluster, 1, &format!("{query}&timeout_ms=0")).await;
+
+    let queue = create(&cluster, &format!("{prefix}.b"), "rf=1").await;
+    let pause = Content::json(json!({"topic": queue.name, "paused": true}).to_string());
+    let url = format!("{}/groups/{prefix}", cluster.url(1));
+    Http::new()
+        .send("PATCH", &url, pause)
+        .await
+        .unwrap()
+        .expect(200);
+
+    let query = format!("{query}&member_epoch={}", page["member_epoch"]);
+    let mut stream = open(&cluster, 1, &query, "").await;
+    let warning = stream.next_of("warning", scaled(TIMEOUT)).await.unwrap();
+    assert!(warning.data["message"].to_string().contains(&queue.name));
+    read.publish(1, "still").await;
+    assert_eq!(receive(&mut stream, 1).await, ["a: still"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn more_partitions_than_an_event_id_holds_refuse_only_a_new_stream() {
     let cluster = CLUSTER.get().await;
     let prefix = unique("wide");
     let query = format!("topics={prefix}.*");
@@ -148,10 +173,11 @@ async fn more_partitions_than_an_event_id_holds_need_a_consumer_id() {
     let mut stream = open(&cluster, 1, &query, "").await;
     assert_eq!(receive(&mut stream, 1).await, ["a: last"]);
 
-    create(&cluster, &format!("{prefix}.b"), "rf=1").await;
+    let extra = create(&cluster, &format!("{prefix}.b"), "rf=1").await;
 
-    let error = stream.next_of("error", scaled(TIMEOUT)).await.unwrap();
-    assert_eq!(error.data["code"], "VALIDATION_FAILED");
+    let warning = stream.next_of("warning", scaled(TIMEOUT)).await.unwrap();
+    assert!(warning.data["message"].to_string().contains(&extra.name));
+    let mut resumed = open(&cluster, 2, &query, &stream.last_id).await;
     let refused = get(&cluster, 1, &format!("/stream?{query}")).await;
     assert!(refused.text().contains("consumer_id"), "{refused}");
     refused.expect_problem(422, "VALIDATION_FAILED");
@@ -159,5 +185,10 @@ async fn more_partitions_than_an_event_id_holds_need_a_consumer_id() {
     let mut stream = open(&cluster, 1, &format!("{query}&consumer_id={prefix}"), "").await;
     assert_eq!(receive(&mut stream, 1).await, ["a: last"]);
     assert_eq!(stream.last_id, "");
+
+    extra.publish(1, "waited").await;
+    wide.publish(1, "more").await;
+    assert_eq!(receive(&mut resumed, 1).await, ["a: more"]);
     delete(&cluster, &wide.name).await;
+    assert_eq!(receive(&mut resumed, 1).await, ["b: waited"]);
 }

@@ -114,9 +114,15 @@ pub(super) fn rebalance(lanes: &Lanes, changes: Vec<(usize, Rebalanced)>) -> Vec
     events("rebalance", lanes, data)
 }
 
-/// Writes a `control` event for each lane, with the client's offsets and lag.
+/// Writes a `control` event for each lane, with the client's offsets and lag, and then any warnings.
 pub(super) fn control(lanes: &Lanes) -> Vec<u8> {
-    events("control", lanes, lanes.iter().map(standing))
+    let mut out = events("control", lanes, lanes.iter().map(standing));
+    for message in lanes.warnings() {
+        out.extend_from_slice(b"event: warning\ndata: {\"message\":");
+        write_value(&mut out, message);
+        out.extend_from_slice(b"}\n\n");
+    }
+    out
 }
 
 fn standing(lane: &Lane) -> StreamStanding {
@@ -249,6 +255,7 @@ mod tests {
             config: StoredConfig::with_copies(1, 1),
             partitions: Vec::new(),
             grown: false,
+            created: None,
             mirroring: Default::default(),
         });
         Lane::new(

@@ -6,7 +6,7 @@ use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::groups::patterns::{allow_selectors, refusal};
 use crate::service::queue::dead_letters::principal_to_store;
-use crate::service::queue::selected::{NO_MATCH, queue_topics, warnings_of};
+use crate::service::queue::selected::{NO_MATCH, resolve, warnings_of};
 use crate::service::queue::share::admin::may_configure_queues;
 use crate::service::topics::Topic;
 use futures::future::try_join_all;
@@ -32,10 +32,11 @@ pub(super) async fn configure(
     let selector = selector.map_err(|error| invalid("topic", &error.to_string()))?;
     let change = authorized_change(service, cx, group, &selector, request).await?;
 
-    let topics = if request.defaults_only {
-        Vec::new()
+    let (topics, omitted) = if request.defaults_only {
+        (Vec::new(), None)
     } else {
-        queue_topics(service, cx, &selector).await?.0
+        let selection = &resolve(service, cx, &selector, false).await?.selection;
+        (selection.topics.clone(), selection.warning.clone())
     };
     require_levels(service, request).await?;
     allow_selectors(service).await?;
@@ -57,6 +58,7 @@ pub(super) async fn configure(
     let description = service.describe_group(group).await?;
     let mut status = status(&description, &selector, &topics);
     status.warnings.extend(warnings_of(&left_out));
+    status.warnings.extend(omitted);
     if topics.is_empty() && !request.defaults_only {
         status.warnings.push(NO_MATCH.to_owned());
     }

@@ -5,10 +5,13 @@ use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::groups::coordinator::coordinator_deadline;
-use crate::service::read::reader::{IN_FLIGHT_MAX, Identity, Joining, ReaderSession, instance};
+use crate::service::read::reader::{
+    IN_FLIGHT_MAX, Identity, Joining, ReaderSession, Selecting, instance,
+};
 use crate::service::read::selection::select_topics;
 use crate::service::router::concurrency::concurrently;
 use crate::service::topics::Topic;
+use pubsub_core::group::selectors::Limit;
 use pubsub_core::group::{Joined, Reader, requests};
 use pubsub_core::limits::GROUP_SESSION_MS;
 use pubsub_core::selector::Selector;
@@ -38,7 +41,10 @@ pub(crate) async fn subscribe(
         member_epoch: request.member_epoch,
     };
     let session = ReaderSession::new(service, cx, &who);
-    let topics = session.select(&selector).await?.topics;
+    let topics = session
+        .select(&selector, Selecting::default())
+        .await?
+        .topics;
     let replies = join_each(
         session,
         topics.iter().collect(),
@@ -69,7 +75,8 @@ pub(crate) async fn unsubscribe(
 ) -> ServiceResult<UnsubscribedTopics> {
     let selector = selector(&request.topics, "body")?;
     cx.may_use_group(request.group_id.as_str())?;
-    let topics = select_topics(service, cx, &selector).await?.topics;
+    let selection = select_topics(service, cx, &selector, Limit::MEMBER).await?;
+    let topics = selection.topics;
 
     let until = coordinator_deadline();
     let mut leaves = Vec::new();

@@ -1,11 +1,10 @@
 //! The topics of one stream, with its progress in each, and the event ids that describe it.
 
 use super::StreamOptions;
-use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::read::selection::Selection;
 use crate::service::topics::Topic;
 use pubsub_core::group::Reader;
-use pubsub_core::group::selectors::Matches;
+use pubsub_core::group::selectors::{Limit, Matches};
 use pubsub_core::group::stream::{Commits, EventId, Stream};
 use pubsub_core::ids::{Offset, TopicId, TopicPartition};
 use pubsub_core::position::{Position, Resume};
@@ -14,9 +13,6 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::ops::{Deref, DerefMut};
 
-/// The maximum number of partitions in the event id of a selector's stream. Every event repeats the
-/// id, and proxies limit the size of the header that carries it back.
-const ID_PARTITIONS_MAX: usize = 128;
 /// This many partitions need about as much memory as an idle stream.
 const PARTITIONS_PER_SLOT: usize = 64;
 /// A topic needs about as much memory as this many partitions.
@@ -27,6 +23,8 @@ pub(crate) struct Lane {
     pub(crate) topic: Topic,
     pub(crate) stream: Stream,
     pub(crate) high_watermarks: BTreeMap<u32, Offset>,
+    /// Why the stream could not join the topic, if it could not.
+    pub(super) warning: Option<String>,
 }
 
 impl Lane {
@@ -35,6 +33,7 @@ impl Lane {
             topic,
             stream,
             high_watermarks: BTreeMap::new(),
+            warning: None,
         }
     }
 
@@ -68,6 +67,10 @@ pub(super) struct Selected {
     resumed: Position,
     /// The partitions to which `from` applies. All others are read from their start.
     first_topics: Matches,
+    /// Whether events have ids. A wide stream with stored offsets does without them.
+    has_ids: bool,
+    /// See [`Selection::warning`].
+    warning: Option<String>,
 }
 
 impl Selected {
@@ -147,6 +150,8 @@ impl Lanes {
             version: None,
             resumed,
             first_topics,
+            has_ids: true,
+            warning: None,
         };
         Self {
             lanes: Vec::new(),
@@ -177,26 +182,21 @@ impl Lanes {
     }
 
     /// Keeps the lanes of the selected topics, and opens those that are missing.
-    ///
-    /// # Errors
-    /// 422 if only event ids can hold the stream's position, and it has outgrown them.
-    pub(super) fn select(&mut self, selection: Selection, commits: Commits) -> ServiceResult<()> {
+    pub(super) fn select(&mut self, selection: Selection, commits: Commits) {
         let Some(selected) = &mut self.selected else {
-            return Ok(());
+            return;
         };
         selection.inherit(&mut selected.resumed);
-        let Selection { topics, version } = selection;
+        let Selection {
+            topics,
+            version,
+            warning,
+            ..
+        } = selection;
 
         let partitions: usize = topics.iter().map(|it| it.entry.partitions.len()).sum();
-        if commits == Commits::Never && partitions > ID_PARTITIONS_MAX {
-            let msg = format!(
-                "{} matches {partitions} partitions, but an event id holds only \
-                 {ID_PARTITIONS_MAX}: add consumer_id, so that the broker stores the offsets",
-                selected.selector
-            );
-            let place = ["query", "topics"];
-            return Err(ServiceError::field("value_error", &place, msg));
-        }
+        selected.has_ids = commits == Commits::Never || partitions <= Limit::EVENT_ID.partitions();
+        selected.warning = warning;
 
         let ids: Vec<TopicId> = topics.iter().map(|topic| topic.id).collect();
         selected.resumed.retain_selected(version, &ids);
@@ -209,7 +209,16 @@ impl Lanes {
             let lane = kept.unwrap_or_else(|| selected.open_lane(topic, commits));
             self.lanes.push(lane);
         }
-        Ok(())
+
+        // If a topic returns, `from` must not skip what was published in the meantime.
+        selected.first_topics.retain(|id, _| !open.contains_key(id));
+    }
+
+    /// Says which matching topics the stream does not read, and why.
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = &str> {
+        let omitted = self.selected().and_then(|it| it.warning.as_deref());
+        let refused = self.lanes.iter().filter_map(|lane| lane.warning.as_deref());
+        omitted.into_iter().chain(refused)
     }
 
     /// Returns the index of a topic's lane.
@@ -234,7 +243,7 @@ impl Lanes {
         let Some(selected) = &self.selected else {
             return self.lanes[0].stream.write_id(out);
         };
-        if self.partition_count() > ID_PARTITIONS_MAX {
+        if !selected.has_ids {
             return;
         }
 

@@ -42,11 +42,18 @@ impl Follower {
 
         let mut changes = Vec::new();
         let mut is_standby = self.lanes.len() == 1;
-        for ((lane, _), response) in requests.into_iter().zip(responses) {
+        for ((lane, held), response) in requests.into_iter().zip(responses) {
             let (member_epoch, mut standings) = match response {
                 Err(error) if self.has_lost_topic(&error) => continue,
+                Err(error) if held.is_none() && self.can_do_without(&error) => {
+                    let Lane { topic, warning, .. } = &mut self.lanes[lane];
+                    let (name, cause) = (&topic.name, &error.0.detail);
+                    *warning = Some(format!("topic {name} is left out, because {cause}"));
+                    continue;
+                }
                 response => response?,
             };
+            self.lanes[lane].warning = None;
             standings.retain(|it| self.wanted.only.is_none_or(|only| only == it.partition));
             is_standby &= standings.is_empty();
 
@@ -64,6 +71,14 @@ impl Follower {
         self.renew_at = asked + interval;
         self.session_ends = asked + SESSION;
         Ok(changes)
+    }
+
+    /// Returns whether a stream continues although its group has refused a further topic. Only a
+    /// member that was already running does.
+    fn can_do_without(&self, error: &ServiceError) -> bool {
+        self.lanes.has_selector()
+            && self.wanted.who.member_epoch.is_some()
+            && matches!(error.code(), ProblemCode::GroupBusy | ProblemCode::Conflict)
     }
 
     /// Updates each lane's metadata. Returns the lanes whose topics still exist, each with what it

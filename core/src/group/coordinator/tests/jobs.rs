@@ -93,6 +93,7 @@ impl Site {
             },
             partitions: vec![partition; self.partitions.len()],
             grown: self.grown,
+            created: None,
             mirroring: Default::default(),
         });
         if !self.deleted.contains(&self.topic) {
