@@ -18,7 +18,7 @@ export function group(main, signal, place) {
   const [about, trend, body, queue] = [h('span'), h('span'), h('div'), queues(signal, place)];
   const positions = table('Offsets', ['Topic', '#Partition', '#Next', '#End', '#Lag', 'Consumer', 'State']);
   const members = table('Members', ['Consumer', 'Partitions']);
-  const work = table('Work', ['Topic', '#In flight', '#Awaiting retry', '#Dead-lettering', '#Idle workers', 'Dead-letter topic']);
+  const work = table('Work', ['Topic', '#In flight', '#Awaiting retry', '#Dead-lettering', '#Dead letters', '#Idle workers', 'Dead-letter topic']);
   const stored = selectors();
   /** When each offset last moved. @type {Record<string, { to: number, at: number }>} */
   const moved = {};
@@ -67,11 +67,16 @@ export function group(main, signal, place) {
         return [consumer, reads.join(', ') + (assigned.length > 8 ? ' …' : '') || (how?.client_side ? '' : 'none (standby)')];
       }),
     );
-    work.fill((seen.work ?? []).map((on) => [on.topic, on.out, on.retries, on.dying, on.waiting_workers, on.dead_letter_error ? { text: on.dead_letter_error, kind: 'bad' } : { text: on.dead_letter_topic, href: `#/topics/${on.dead_letter_topic}` }]));
+    work.fill((seen.work ?? []).map((on) => [on.topic, on.out, on.retries, on.dying, deadLetters(on), on.waiting_workers, on.dead_letter_error ? { text: on.dead_letter_error, kind: 'bad' } : { text: on.dead_letter_topic, href: `#/topics/${on.dead_letter_topic}` }]));
     const source = seen.partitions[0]?.topic ?? `'${seen.selectors?.[0]?.topics ?? 'TOPIC'}'`;
     const readers = seen.work?.length ? work.element : seen.members.length ? members.element : empty('No active consumers. To read without moving this group’s offsets:', `pubsub subscribe ${source}`);
     if (body.lastChild !== readers && !(readers.matches('.empty') && body.querySelector('h2 + .empty'))) put(body, h('h2', 'Offsets'), positions.element, h('h2', seen.work?.length ? 'Workers' : 'Members'), readers);
   });
+}
+
+/** @param {Work} work @returns {Told} */
+function deadLetters({ pending_dead_letters: pending = NaN, pending_dead_letters_partial: isPartial }) {
+  return { text: `${count(pending)}${isPartial ? '+' : ''}`, sort: pending, kind: pending ? 'warn' : '' };
 }
 
 /** The selectors that a group has stored, with the settings that they give to matching topics. */

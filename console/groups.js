@@ -2,6 +2,7 @@
 
 import { get, SLOW_MS } from './api.js';
 import { empty } from './dom.js';
+import { counted } from './format.js';
 import { history } from './lag.js';
 import { list } from './list.js';
 
@@ -13,11 +14,12 @@ export const INCOMPLETE = 'Some groups may be missing: a broker that coordinates
 export const lagOf = ({ partitions }) => partitions.reduce((sum, { lag }) => sum + (lag ?? NaN), 0);
 
 /** @param {GroupRow} group @returns {Told} */
-function state({ members, lag, paused, rebalancing, stuck }) {
+function state({ members, lag, paused, rebalancing, stuck, dead_letters: dead }) {
   if (paused) return PAUSED;
   if (rebalancing) return REBALANCING;
   if (stuck) return { text: `no consumer for ${stuck}`, kind: 'bad' };
   if (lag === null) return { text: 'leader unreachable', kind: 'bad' };
+  if (dead) return { text: counted(dead, 'dead letter'), kind: 'warn' };
   if (lag) return { text: 'behind', kind: 'warn' };
   return members ? { text: 'up to date', kind: 'good' } : { text: 'no members', kind: 'quiet' };
 }

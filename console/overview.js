@@ -1,12 +1,14 @@
 // The first view: whether the cluster is well, who does what, and what happened.
 
-import { every, get } from './api.js';
+import { every, get, SLOW_MS } from './api.js';
 import { watch } from './cluster.js';
 import { empty, h, line, put, say } from './dom.js';
 import { bytes, clock, count, counted, rate } from './format.js';
 import { table } from './table.js';
 
 const [EVENTS_MAX, LINES_MAX] = [500, 50];
+/** The most groups with dead letters that are named. */
+const GROUPS_MAX = 3;
 
 /** Says in one sentence how the cluster is. @param {Overview} overview */
 function verdict({ controller, electing, health }) {
@@ -74,19 +76,38 @@ function follow(place, signal) {
   });
 }
 
+/** Names the groups with the most dead letters, which do not affect the cluster's health. @param {HTMLElement} place @param {AbortSignal} signal */
+function followDeadLetters(place, signal) {
+  every(15_000, signal, async () => {
+    /** @type {{ groups: GroupRow[] }} */
+    const { groups } = await get('ui/groups', signal, SLOW_MS);
+    const failing = groups.map(({ group_id: name, dead_letters: dead = 0 }) => ({ name, dead })).filter(({ dead }) => dead > 0);
+    failing.sort((one, other) => other.dead - one.dead);
+
+    const links = failing.slice(0, GROUPS_MAX).map(({ name, dead }) => h('a', { href: `#/groups/${encodeURIComponent(name)}` }, `${count(dead)} in ${name}`));
+    const others = failing.length - links.length;
+    put(place, h('span.warn', 'Pending dead letters:'), ...links, others > 0 && `and in ${counted(others, 'more group')}`);
+    place.hidden = !failing.length;
+  });
+}
+
 /** @type {View} */
 export function overview(main, signal) {
   const [title, why, events] = [h('h1', { tabindex: -1 }, 'Overview'), h('div.reasons'), h('ol')];
   const numbers = ['In', 'Out', 'Controller', 'Topics'].map((name) => ({ name, value: h('strong', '–'), more: h('small') }));
   const shown = numbers.map(({ name, value, more }) => h('div', h('dt', name), h('dd', value, more)));
   const brokers = table('Brokers', ['Broker', 'State', 'Gossip', '#Leaders', '#Replicas', '#Data', '#Disk free']);
-  const body = h('div', why, h('dl.numbers', ...shown), h('h2', 'Brokers'), brokers.element, h('h2', 'Events'), events);
+  const dead = h('p.row', { hidden: true });
+  let followsDeadLetters = false;
+  const body = h('div', why, dead, h('dl.numbers', ...shown), h('h2', 'Brokers'), brokers.element, h('h2', 'Events'), events);
   const denied = empty('Sign in to see the cluster.');
   put(main, title, denied, body);
   watch(signal, ({ may, overview: seen, forbidden, into, out }) => {
     if (may && !may.monitor) return location.replace('#/topics');
     [body.hidden, denied.hidden] = [!seen, !forbidden || !!may];
     if (!seen) return say(title, 'Overview');
+    if (!followsDeadLetters) followDeadLetters(dead, signal);
+    followsDeadLetters = true;
     const flow = (/** @type {number[]} */ rates) => [rates.length ? rate(rates[rates.length - 1]) : '–', 'records/s', line(rates, 'Trend')];
     const now = [
       flow(into),

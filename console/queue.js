@@ -70,7 +70,7 @@ async function open(head, signal, [group, tab], work, topics) {
 /** Shows whether the queue delivers jobs, its lag total, and the warnings about its settings. @param {Queue} queue */
 function status({ path, topic, may }) {
   const [state, lag, outcome] = [h('span', { role: 'status' }), h('span.quiet'), h('output')];
-  const warnings = h('div.warnings');
+  const [dead, warnings] = [h('span.warn', { hidden: true }), h('div.warnings')];
   let [paused, changedAt] = [false, 0];
   const toggle = button('', { onclick: () => report(outcome, pause) });
 
@@ -91,12 +91,14 @@ function status({ path, topic, may }) {
   /** @param {Work} work @param {number} since when `work` was requested @param {number} total */
   function show(work, since, total) {
     say(lag, `${counted(total, 'unfinished job')} in ${topic}`);
+    dead.hidden = !work.pending_dead_letters;
+    say(dead, `${work.pending_dead_letters_partial ? 'At least ' : ''}${counted(work.pending_dead_letters ?? 0, 'pending dead letter')}`);
     showWarnings(warnings, work.warnings);
     // A response from before the last change would undo it on the page.
     if (since > changedAt) draw(work);
   }
 
-  return { element: h('div', h('div.row', may.manage && toggle, state, lag, outcome), warnings), show };
+  return { element: h('div', h('div.row', may.manage && toggle, state, lag, dead, outcome), warnings), show };
 }
 
 /** Returns whether a queue delivers jobs, or else why not. @param {Work} work */

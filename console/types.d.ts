@@ -189,7 +189,7 @@ type TopicRow = {
   mirror?: Mirror;
 };
 /** A group in `ui/groups`. `stuck` is a partition with lag and no consumer, as `topic/partition`. */
-type GroupRow = { group_id: string; members: number; lag: number | null; paused: boolean; rebalancing: boolean; stuck: string | null };
+type GroupRow = { group_id: string; members: number; lag: number | null; paused: boolean; rebalancing: boolean; stuck: string | null; dead_letters?: number };
 
 type Position = {
   topic: string;
@@ -211,6 +211,8 @@ type Work = {
   out: number;
   retries: number;
   dying: number;
+  pending_dead_letters?: number;
+  pending_dead_letters_partial?: boolean;
   dead_letter_topic: string;
   dead_letter_error?: string;
   paused?: boolean;

@@ -365,6 +365,7 @@ fn spawn_background(
         tasks::rebalance::run(service.clone(), cancel)
     });
     running.spawn("lag", |cancel| tasks::lag::run(service.clone(), cancel));
+    running.spawn("tally", |cancel| tasks::tally::run(service.clone(), cancel));
     running.spawn("volume", |cancel| {
         tasks::disk::save_and_report(broker.clone(), cancel)
     });

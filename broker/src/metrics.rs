@@ -122,6 +122,7 @@ pub(crate) struct Metrics {
     pub(crate) group_redeliveries: Family<CauseLabel, Counter>,
     pub(crate) group_oldest: Family<GroupLabel, Gauge>,
     pub(crate) group_dead_letters: Family<GroupLabel, Counter>,
+    pub(crate) group_pending_dead_letters: Family<GroupLabel, Gauge>,
     pub(crate) group_expired: Family<GroupLabel, Counter>,
     /// The number of records that a group skipped because they did not match the group's filter.
     pub(crate) group_filtered: Family<GroupLabel, Counter>,
@@ -448,6 +449,12 @@ impl Metrics {
             "dead_letters",
             "Records that were dead-lettered",
             &self.group_dead_letters,
+        );
+        add(
+            to,
+            "pending_dead_letters",
+            "Dead letters that are not redriven, discarded or processed",
+            &self.group_pending_dead_letters,
         );
         add(
             to,

@@ -13,4 +13,5 @@ pub(crate) mod rejoin;
 pub(crate) mod repair;
 pub(crate) mod retention;
 pub(crate) mod scrub;
+pub(crate) mod tally;
 pub(crate) mod transactions;

@@ -33,6 +33,10 @@ pub fn work_status(topic: String, working_on: &WorkingOn) -> WorkStatus {
     status.out = counts.out;
     status.retries = counts.waiting;
     status.dying = counts.dying;
+    if let Some(pending) = working_on.dead_letters {
+        status.pending_dead_letters = Some(pending.count);
+        status.pending_dead_letters_partial = pending.is_partial;
+    }
     status.expired = counts.expired;
     status.filtered = counts.filtered;
     status.skipped_dead_letters = counts.skipped_dead_letters;

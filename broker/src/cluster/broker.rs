@@ -86,6 +86,8 @@ pub(crate) struct Lag {
     pub(crate) open: Option<OpenRecords>,
     /// The age of the oldest record that workers have not acknowledged, if it is known.
     pub(crate) oldest_seconds: Option<u64>,
+    /// A work queue's pending dead letters, if they have been counted.
+    pub(crate) dead_letters: Option<u64>,
 }
 
 pub(crate) struct Inner {

@@ -19,9 +19,10 @@ use dead_letters::Written;
 use futures::future::{join_all, try_join_all};
 use pubsub_core::control::image::Image;
 use pubsub_core::group::coordinator::{Groups, Input, Places, partition_of};
+use pubsub_core::group::redrive::Tallies;
 use pubsub_core::group::requests::Request;
 use pubsub_core::group::{GroupDescription, GroupError, GroupReply, GroupRequest, Listed, Reader};
-use pubsub_core::ids::{BrokerId, GroupId, LeaderEpoch, Offset, TopicPartition};
+use pubsub_core::ids::{BrokerId, GroupId, LeaderEpoch, Offset, TopicId, TopicPartition};
 use pubsub_core::peer::link::Kind;
 use pubsub_core::pool::Pool;
 use pubsub_core::quota::GroupCounts;
@@ -54,6 +55,7 @@ enum ToGroups {
     /// An input that is valid in any leader epoch, for a partition of `__groups`.
     Notice(u32, Box<Input>),
     Descriptions(oneshot::Sender<Descriptions>),
+    DeadLetterTopics(oneshot::Sender<BTreeSet<TopicId>>),
     Pools(oneshot::Sender<Pools>),
     /// Counts the tenants' groups. The first field has the counts of the other brokers.
     Census(GroupCounts, oneshot::Sender<GroupCounts>),
@@ -145,6 +147,23 @@ impl GroupsHandle {
         // If the coordinator task has exited, no partition is loaded, and the result is empty.
         let _ = self.inbox.send(ToGroups::Descriptions(reply)).await;
         descriptions.await.unwrap_or_default()
+    }
+
+    /// Returns the dead-letter topics of the queues that this broker coordinates.
+    pub(crate) async fn dead_letter_topics(&self) -> BTreeSet<TopicId> {
+        let (reply, topics) = oneshot::channel();
+        // If the coordinator task has exited, there are no queues, and the result is empty.
+        let _ = self.inbox.send(ToGroups::DeadLetterTopics(reply)).await;
+        topics.await.unwrap_or_default()
+    }
+
+    /// Tells this broker's coordinators what is in their dead-letter topics.
+    pub(crate) async fn set_tallies(&self, tallies: Arc<Tallies>) {
+        for partition in self.coordinated() {
+            let input = Box::new(Input::Tallies(Arc::clone(&tallies)));
+            // If the coordinator task has exited, there is nobody to tell.
+            let _ = self.inbox.send(ToGroups::Notice(partition, input)).await;
+        }
     }
 
     /// Returns the highest usage of each pool among this broker's coordinators.

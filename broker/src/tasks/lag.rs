@@ -84,7 +84,8 @@ async fn report_log_starts(
 }
 
 /// Returns the lag of each group in each of its topics. The tenants share `SHOWN_MAX` entries,
-/// each for its largest lags. A partition whose end offset is unknown adds nothing to the lag.
+/// each for those with the most lag and dead letters. A partition whose end offset is unknown adds
+/// nothing to the lag.
 fn lags(
     image: &Image,
     coordinated: &BTreeMap<u32, Places>,
@@ -111,6 +112,7 @@ fn lags(
                     paused: false,
                     open: None,
                     oldest_seconds: Some(0),
+                    dead_letters: None,
                 };
                 for (at, standing) in of_topic {
                     add(&mut lag, standing, ends.get(at), ages);
@@ -119,7 +121,7 @@ fn lags(
             }
         }
     }
-    lags.sort_by_key(|lag| std::cmp::Reverse(lag.records));
+    lags.sort_by_key(|lag| std::cmp::Reverse(lag.records + lag.dead_letters.unwrap_or_default()));
     pool::truncate_fairly(&mut lags, SHOWN_MAX, |lag| {
         image.tenants.of(lag.group.as_str()).map(|(name, _)| name)
     });
@@ -133,6 +135,7 @@ fn add(lag: &mut Lag, standing: &Standing, ends: Option<&PartitionEnds>, ages: &
     lag.paused |= standing.paused;
     let Some(queue) = standing.queue else { return };
     *lag.open.get_or_insert_default() += queue;
+    lag.dead_letters = standing.dead_letters;
     let age = ends.and_then(|ends| match standing.oldest_job(ends) {
         Some(oldest) => ages.get(&(ends.partition, oldest)).copied(),
         None => Some(0),

@@ -353,6 +353,7 @@ pub(super) fn shown(work: &WorkStatus) -> String {
         "work queue on topic {}\n\
          {blocked}\
          records       {} in flight, {} waiting for a retry, {} being dead-lettered{expired}\n\
+         failed jobs   {}\n\
          idle workers  {}\n\
          max attempts  {attempts} {destination}{retention}\n\
          ack wait      {}\n\
@@ -365,6 +366,7 @@ pub(super) fn shown(work: &WorkStatus) -> String {
         work.out,
         work.retries,
         work.dying,
+        failed(work),
         work.waiting_workers,
         HumanDuration(Duration::from_millis(work.ack_wait_ms)),
         delivery(work),
@@ -384,6 +386,14 @@ pub(super) fn shown(work: &WorkStatus) -> String {
             BeginAt::Latest => "with new records only",
         },
     )
+}
+
+fn failed(work: &WorkStatus) -> String {
+    match (work.pending_dead_letters, work.pending_dead_letters_partial) {
+        (None, _) => "not counted".to_owned(),
+        (Some(count), true) => format!("at least {count} pending dead letter(s)"),
+        (Some(count), false) => format!("{count} pending dead letter(s)"),
+    }
 }
 
 /// Returns the line about ordering, the limit per key and fairness.

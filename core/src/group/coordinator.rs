@@ -31,6 +31,7 @@
 
 mod backup;
 mod compaction;
+mod dead_letters;
 mod dispatch;
 mod emptied;
 mod expiry;
@@ -51,6 +52,7 @@ mod work;
 
 use super::positions::Positions;
 use super::records::Record;
+use super::redrive::Tallies;
 use super::transactions::{Durations, Ending, TransactionalId};
 use super::work::{DeadLetter, DeadLetterOutcome, Found, Peek};
 use super::{GroupError, GroupReply, GroupRequest, Reader};
@@ -140,6 +142,8 @@ pub enum Input {
         place: TopicPartition,
         log_start: Offset,
     },
+    /// What the broker has read of the [`Groups::dead_letter_topics`].
+    Tallies(Arc<Tallies>),
 }
 
 /// An action that the broker code around this state machine (the shell) must perform. Actions must
@@ -197,6 +201,7 @@ pub struct Groups {
     selectors: Selectors,
     share_groups: ShareGroups,
     redrives: Ledgers,
+    tallies: Arc<Tallies>,
     transactions: Transactions,
     expiry: Expiry,
     emptied: Emptied,
@@ -340,6 +345,7 @@ impl Groups {
                 place,
                 log_start,
             } => self.work.trimmed(&group, place, log_start),
+            Input::Tallies(tallies) => self.tallies = tallies,
         }
 
         self.start_round(now, &mut actions);

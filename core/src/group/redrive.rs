@@ -12,6 +12,7 @@
 mod copies;
 mod discard;
 mod letter;
+mod tally;
 
 use crate::ids::{GroupId, Offset, TopicId, TopicName};
 use crate::limits::{REDRIVE_BATCH_BYTES, REDRIVE_JOBS_REMEMBERED, REDRIVE_RANGES_MAX};
@@ -21,6 +22,7 @@ pub use letter::Letter;
 pub use pubsub_api::backup::{Marks, Span};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+pub use tally::{PendingLetters, Tallies, Tally};
 use uuid::Uuid;
 
 /// Identifies a redrive ledger. A ledger tracks which dead letters have been redriven, for one work

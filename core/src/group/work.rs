@@ -11,6 +11,7 @@ pub use lookback::Lookback;
 pub use pubsub_api::work::{Condition, WaitingFor, backoff};
 pub use settings::{Begin, DeadLetters, RateLimit, Settings, SettingsChange};
 
+use super::redrive::PendingLetters;
 use crate::access::Identity;
 use crate::ids::{GroupId, Offset, TopicId, TopicName, TopicPartition};
 use crate::wire::work::Blocked;
@@ -205,6 +206,9 @@ pub struct WorkingOn {
     /// What holds back the queue's jobs, if anything does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocked: Option<Blocked>,
+    /// `None` until they have been counted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dead_letters: Option<PendingLetters>,
 }
 
 impl WorkingOn {

@@ -2283,6 +2283,15 @@ spec:
             summary: Group {{ $labels.group }} is not catching up with {{ $labels.topic }}
             description: Records arrive faster than the group processes them, or it has no consumers. pubsub group describe shows the lag of each partition; pubsub group delete removes an unused group.
             runbook: docs/operations/runbook.md#a-group-does-not-catch-up
+        - alert: PubsubDeadLettersPending
+          # The range bridges the time in which a new coordinator counts them again.
+          expr: 'max by (group, topic) (last_over_time(pubsub_group_pending_dead_letters{namespace="pubsub", job="events-broker"}[5m])) > 0'
+          for: 15m
+          labels: {severity: warning, namespace: "pubsub", release: "pubsub"}
+          annotations:
+            summary: Jobs of {{ $labels.topic }} have failed permanently in group {{ $labels.group }}
+            description: They do not run again until someone redrives them. pubsub group dead-letters lists them with their reasons.
+            runbook: docs/operations/runbook.md#dead-letters-are-pending
         - alert: PubsubTransactionStuck
           # The same offset as 15 minutes ago, by default the longest timeout of a transaction. Only the leader exports it, and only while one is open.
           expr: 'max by (topic, partition) (pubsub_last_stable_offset{namespace="pubsub", job="events-broker"}) == max by (topic, partition) (pubsub_last_stable_offset{namespace="pubsub", job="events-broker"} offset 15m)'

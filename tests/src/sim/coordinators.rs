@@ -494,6 +494,7 @@ impl World {
                 | Input::Peeked { .. }
                 | Input::DeadLetterWritten { .. }
                 | Input::MarkersWritten { .. }
+                | Input::Tallies(_)
                 | Input::Tick => Ok(()),
             };
         };

@@ -1,6 +1,7 @@
 //! Listing and redriving dead letters, and purging topics, on real brokers.
 
 mod cost;
+mod counts;
 mod discard;
 mod faults;
 mod messages;

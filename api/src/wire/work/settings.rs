@@ -286,6 +286,12 @@ pub struct WorkStatus {
     pub retries: u64,
     /// Number of records that are being dead-lettered.
     pub dying: u64,
+    /// Number of dead letters that are not redriven, discarded or processed. New ones count within seconds. Omitted while unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending_dead_letters: Option<u64>,
+    /// Whether there may be more, because a part of the dead-letter topic has not been counted. Omitted if not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pending_dead_letters_partial: bool,
     /// Number of unacknowledged records that retention or compaction has removed since the group's coordinator started.
     pub expired: u64,
     /// Number of records that the filter has skipped since the group was created or reset.
@@ -342,6 +348,8 @@ impl WorkStatus {
             out: 0,
             retries: 0,
             dying: 0,
+            pending_dead_letters: None,
+            pending_dead_letters_partial: false,
             expired: 0,
             filtered: 0,
             skipped_dead_letters: 0,

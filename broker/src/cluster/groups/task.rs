@@ -332,6 +332,13 @@ impl GroupsTask {
                 // The caller may have gone away.
                 let _ = reply.send(ready.collect());
             }
+            ToGroups::DeadLetterTopics(reply) => {
+                let topics = self
+                    .ready()
+                    .flat_map(|(_, groups)| groups.dead_letter_topics());
+                // The caller may have gone away.
+                let _ = reply.send(topics.collect());
+            }
             ToGroups::Pools(reply) => {
                 // The caller may have gone away.
                 let _ = reply.send(self.pools());

@@ -22,6 +22,7 @@ pub(super) fn show_lags(service: &Service) {
     metrics.group_paused.clear();
     metrics.group_oldest.clear();
     metrics.group_open.clear();
+    metrics.group_pending_dead_letters.clear();
     for family in [
         &metrics.group_dead_letters,
         &metrics.group_expired,
@@ -50,6 +51,9 @@ pub(super) fn show_lags(service: &Service) {
         metrics.group_paused.show(&label, lag.paused);
         if let Some(seconds) = lag.oldest_seconds {
             metrics.group_oldest.show(&label, seconds);
+        }
+        if let Some(count) = lag.dead_letters {
+            metrics.group_pending_dead_letters.show(&label, count);
         }
         let with = |state| StateLabel {
             group: group.clone(),

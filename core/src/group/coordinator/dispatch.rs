@@ -329,7 +329,7 @@ impl Groups {
 
         let members = self.members.describe(now, group, details);
         let committed = self.positions.of(group);
-        let working_on = self.work.describe(group);
+        let working_on = self.describe_queues(group);
         let pending = self.pending.of(group);
         let selectors = self.selectors.describe(group);
         let has_progress = !committed.is_empty() || !working_on.is_empty() || !pending.is_empty();

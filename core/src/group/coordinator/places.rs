@@ -26,6 +26,8 @@ pub struct Standing {
     pub queue: Option<OpenRecords>,
     /// Whether the group's work queue for this topic is paused.
     pub paused: bool,
+    /// The pending dead letters of that queue, in all partitions, if they have been counted.
+    pub dead_letters: Option<u64>,
 }
 
 impl Standing {
@@ -33,6 +35,7 @@ impl Standing {
         committed: -1,
         queue: None,
         paused: false,
+        dead_letters: None,
     };
 
     /// Returns the group's lag, given the partition's log start and high watermark in `ends`.
@@ -123,7 +126,7 @@ impl Groups {
         let of_group = |group: GroupId| {
             let assigned = self.members.assigned(&group).into_iter();
             let committed = self.positions.of(&group);
-            let queues = self.work.describe(&group);
+            let queues = self.describe_queues(&group);
             let standings = standings(assigned, &committed, &queues, self.image.as_deref());
             (group, standings)
         };
@@ -138,7 +141,7 @@ impl Groups {
                 epoch: self.members.epoch(&group),
                 members: self.members.describe(now, &group, false),
                 committed: self.positions.of(&group),
-                working_on: self.work.describe(&group),
+                working_on: self.describe_queues(&group),
                 summary: self.members.summary(&group),
                 ..GroupDescription::default()
             };
@@ -203,6 +206,7 @@ fn standings(
         topic,
         partitions,
         settings,
+        dead_letters,
         ..
     } in queues
     {
@@ -220,6 +224,7 @@ fn standings(
             let standing = all.entry(place).or_insert(Standing::UNREAD);
             standing.queue = Some(queue);
             standing.paused = settings.paused;
+            standing.dead_letters = dead_letters.map(|pending| pending.count);
         }
     }
     all
@@ -268,7 +273,7 @@ mod tests {
             let standing = Standing {
                 committed,
                 queue,
-                paused: false,
+                ..Standing::UNREAD
             };
             let ends = ends(log_start, 100);
             assert_eq!(
@@ -290,7 +295,7 @@ mod tests {
             Standing {
                 committed: 49,
                 queue,
-                paused: false
+                ..Standing::UNREAD
             }
             .lag(&ends(0, 100)),
             1

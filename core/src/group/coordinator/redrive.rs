@@ -6,7 +6,7 @@ use super::round::Round;
 use crate::backup::{Progress, RedrivenLetters};
 use crate::group::records::{self, Record};
 use crate::group::redrive::{
-    Change, Intent, Ledger, LedgerId, Operation, RedriveReply, TooManyRanges,
+    Change, Intent, Ledger, LedgerId, Marks, Operation, RedriveReply, TooManyRanges,
 };
 use crate::ids::{GroupId, TopicId, TopicPartition};
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,6 +65,13 @@ impl Ledgers {
                 .map(|id| self.change(id, Some(Change::Abandon))),
         );
         records
+    }
+
+    pub(super) fn redriven_or_discarded(&self, id: &LedgerId, partition: u32) -> Marks {
+        self.0.get(id).map_or_else(Marks::default, |ledger| {
+            let discarded = ledger.discarded_of(partition);
+            ledger.marks_of(partition).with(discarded.spans())
+        })
     }
 
     /// Returns the open intents that publish to one of the topics, or copy dead letters from one.

@@ -558,6 +558,10 @@ impl Work {
         self.of_group(group).next().is_some()
     }
 
+    pub(super) fn ids(&self) -> impl Iterator<Item = &QueueId> {
+        self.topics.keys()
+    }
+
     pub(super) fn groups(&self) -> impl Iterator<Item = &GroupId> {
         self.topics.keys().map(|id| &id.group)
     }
@@ -580,6 +584,7 @@ impl Work {
                 .map(|(partition, queue)| queue.counts(*partition))
                 .collect(),
             blocked: topic.blocked(self.is_out_of_memory(group)),
+            dead_letters: None,
         };
         self.of_group(group).map(describe).collect()
     }

@@ -52,17 +52,33 @@ pub struct Letter {
     is_notice: bool,
 }
 
+/// Returns the group and topic, the partition and the offset of a dead letter's job.
+fn source_of(headers: &Map<String, Value>) -> Option<((&str, &str), u32, Offset)> {
+    let text = |name: &str| headers.get(name).and_then(Value::as_str);
+    Some((
+        (text(GROUP_HEADER)?, text(TOPIC_HEADER)?),
+        text(PARTITION_HEADER)?.parse().ok()?,
+        text(OFFSET_HEADER)?.parse().ok()?,
+    ))
+}
+
+/// Returns the group and topic for which [`Letter::of`] accepts a record, if any.
+pub(super) fn queue_of(record: &Record<'_>) -> Option<(String, String)> {
+    let headers = serde_json::from_slice(record.headers).ok()?;
+    let ((group, topic), ..) = source_of(&headers)?;
+    Some((group.to_owned(), topic.to_owned()))
+}
+
 impl Letter {
     /// Parses a record as a dead letter. Returns `None` unless its headers name this group, this
     /// topic, and a source partition and offset.
     pub fn of(record: &Record<'_>, group: &GroupId, topic: &TopicName) -> Option<Self> {
         let headers: Map<String, Value> = serde_json::from_slice(record.headers).ok()?;
         let text = |name: &str| headers.get(name).and_then(Value::as_str);
-        if text(GROUP_HEADER)? != group.as_str() || text(TOPIC_HEADER)? != topic.as_str() {
+        let (queue, source_partition, source_offset) = source_of(&headers)?;
+        if queue != (group.as_str(), topic.as_str()) {
             return None;
         }
-        let source_partition: u32 = text(PARTITION_HEADER)?.parse().ok()?;
-        let source_offset: Offset = text(OFFSET_HEADER)?.parse().ok()?;
         let published = text(PUBLISHED_HEADER).unwrap_or_default();
         let id = text(ID_HEADER).unwrap_or_default();
         let reason = text(REASON_HEADER).unwrap_or_default();

@@ -16,6 +16,7 @@ healthy:
   pubsub_brokers_without_vote{BROKER_0}: 0+0x70
   pubsub_voters_sharing_node{BROKER_0}: 0+0x70
   pubsub_certificate_expiring{BROKER_0, certificate="ca.crt"}: 0+0x70
+  pubsub_group_pending_dead_letters{BROKER_0, group="senders", topic="orders"}: 0+0x70
   # Only the controller's view counts.
   pubsub_partitions_without_leader{BROKER_1}: 1x70
   pubsub_brokers_down{BROKER_1}: 1x70
@@ -186,6 +187,12 @@ faults:
       pubsub_group_paused{BROKER_1, group="stopped", topic="orders"}: _x20 0x50
     minute: 30
     fires: {PubsubGroupBehind: {group: stopped, topic: orders}}
+  dead letters are pending while their coordinator changes:
+    series:
+      pubsub_group_pending_dead_letters{BROKER_0, group="mailers", topic="orders"}: 140x7 stale
+      pubsub_group_pending_dead_letters{BROKER_1, group="mailers", topic="orders"}: _x10 140x60
+    minute: 15
+    fires: {PubsubDeadLettersPending: {group: mailers, topic: orders}}
   a transaction stays open:
     series:
       pubsub_last_stable_offset{BROKER_0, topic="orders", partition="0"}: 9000x70

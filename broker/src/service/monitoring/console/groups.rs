@@ -44,6 +44,8 @@ struct GroupRow {
     rebalancing: bool,
     /// The first partition that has lag and no consumer, as `topic/partition`.
     stuck: Option<String>,
+    /// The pending dead letters that have been counted.
+    dead_letters: u64,
 }
 
 /// The groups in each partition of `__groups` that a broker has loaded.
@@ -66,6 +68,8 @@ pub(super) struct TopicProgress {
     paused: bool,
     /// The first partition that has lag and no consumer.
     stuck: Option<u32>,
+    #[serde(default)]
+    dead_letters: u64,
 }
 
 /// Lists the groups that the caller may see. With `topic`, lists only the groups that read it,
@@ -170,6 +174,7 @@ impl GroupReport {
                 lag: Some(0),
                 paused: false,
                 stuck: None,
+                dead_letters: standing.dead_letters.unwrap_or_default(),
             });
             let lag = ends.get(&at).map(|ends| standing.lag(ends));
             progress.lag = progress.lag.zip(lag).map(|(sum, lag)| sum + lag);
@@ -200,6 +205,7 @@ impl GroupReport {
             paused: self.topics.iter().any(|progress| progress.paused),
             rebalancing: self.rebalancing,
             stuck,
+            dead_letters: self.topics.iter().map(|it| it.dead_letters).sum(),
         }
     }
 }

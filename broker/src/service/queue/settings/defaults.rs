@@ -166,6 +166,7 @@ fn status(group: &GroupDescription, selector: &Selector, topics: &[Topic]) -> Wo
         waiting_workers: 0,
         partitions: Vec::new(),
         blocked: None,
+        dead_letters: None,
     };
 
     let ids: BTreeSet<TopicId> = topics.iter().map(|topic| topic.id).collect();

@@ -4,7 +4,7 @@ use super::{QueueId, Work};
 use crate::access::DEAD_LETTERS;
 use crate::group::coordinator::round::Round;
 use crate::group::work::{Settings, SettingsChange};
-use crate::ids::{GroupId, TopicName};
+use crate::ids::{GroupId, TopicId, TopicName};
 
 impl Work {
     pub(in crate::group::coordinator) fn is_configured(&self, id: &QueueId) -> bool {
@@ -23,11 +23,22 @@ impl Work {
     /// Returns the name of the dead-letter topic of each of a group's queues.
     pub(in crate::group::coordinator) fn dead_letter_topics(&self, group: &GroupId) -> Vec<String> {
         self.of_group(group)
-            .filter_map(|(id, topic)| match &topic.settings.dead_letter_topic {
-                Some(name) => Some(name.to_string()),
-                None => Some(format!("{}{DEAD_LETTERS}", self.entry(id)?.name)),
-            })
+            .filter_map(|(id, topic)| self.destination_name(id, &topic.settings))
             .collect()
+    }
+
+    /// Returns a queue's dead-letter topic, if that exists.
+    pub(in crate::group::coordinator) fn destination(&self, id: &QueueId) -> Option<TopicId> {
+        let name = self.destination_name(id.topic, &self.topics.get(id)?.settings)?;
+        let name = TopicName::try_from(name).ok()?;
+        Some(self.image.as_ref()?.topic_by_name(&name)?.0)
+    }
+
+    fn destination_name(&self, topic: TopicId, settings: &Settings) -> Option<String> {
+        match &settings.dead_letter_topic {
+            Some(name) => Some(name.to_string()),
+            None => Some(format!("{}{DEAD_LETTERS}", self.entry(topic)?.name)),
+        }
     }
 
     /// Changes a queue's settings, except for where it starts.

@@ -1,7 +1,7 @@
 //! The model test's operations for deduplication, pending delayed records, key lookup, pausing a
 //! queue, listing unfinished jobs, and redriving dead letters.
 
-use super::caller::NO_BODY;
+use super::caller::{NO_BODY, until};
 use super::operation::Protocol;
 use super::record::Sample;
 use super::run::{Run, TOPICS};
@@ -383,6 +383,24 @@ impl Run {
             "{repeat}"
         );
         Ok(())
+    }
+
+    /// Checks the list of a queue's dead letters, and that its status counts the same ones.
+    pub(super) async fn check_dead_letter_count(&self, topic: usize, queue: usize) -> Result<()> {
+        let expected = self.check_dead_letters(topic, queue).await?.len();
+        let model = &self.topics[topic];
+        let path = format!("/groups/{}", model.queues[queue].group);
+        until(&format!("{expected} pending dead letters"), async || {
+            let group = self.caller.get(self.via, &path).await?;
+            let is_counted = |work: &Value| {
+                work["topic"] == model.name
+                    && work["pending_dead_letters"] == expected
+                    && work["pending_dead_letters_partial"].is_null()
+            };
+            ensure!(items(&group["work"]).iter().any(is_counted), "{group}");
+            Ok(())
+        })
+        .await
     }
 
     /// Compares the list of a queue's dead letters with the model, and returns those that are

@@ -340,7 +340,7 @@ impl Run {
         self.begin_step("the remaining jobs and reads");
         self.check_grants().await?;
         for topic in 0..TOPICS {
-            self.check_dead_letters(topic, 0).await?;
+            self.check_dead_letter_count(topic, 0).await?;
             self.drain(topic, 0).await?;
             self.drain(topic, 1).await?;
             self.check_lag(topic).await?;
