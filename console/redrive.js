@@ -6,6 +6,7 @@ import { confirmation, dialog, form, input } from './form.js';
 import { clock, count, counted } from './format.js';
 import { pager } from './pager.js';
 import { preview } from './record.js';
+import { nameOf, selection } from './selection.js';
 import { several, table } from './table.js';
 
 /** Skipped dead letters that are listed; the others are only counted. */
@@ -15,12 +16,16 @@ const LISTED = 100;
 export function deadLetters(queue, signal) {
   const { path, topic, may } = queue;
   const mayAct = may.redrive || may.manage;
+  const selected = selection(queue, signal, (work) => list.act(work));
+  /** The text that the listed reasons contain. */
+  let wanted = '';
 
   /** @param {Place} place */
   async function redrive(place) {
     /** @type {Redriven} */
     const { redriven, skipped } = await change('POST', `${path}/redrive`, { topic, dead_letters: [place] });
-    const name = `${place.partition}:${place.offset}`;
+    const name = nameOf(place);
+    selected.set(place, false);
     if (skipped.length) throw new Error(`Skipped ${name}: ${skipped[0].reason}`);
     return redriven ? `Redrove ${name}.` : `${name} was already redriven.`;
   }
@@ -29,7 +34,8 @@ export function deadLetters(queue, signal) {
   async function discard(place) {
     /** @type {Discarded} */
     const { discarded, already_redriven: redriven, skipped } = await change('POST', `${path}/discard`, { topic, dead_letters: [place] });
-    const name = `${place.partition}:${place.offset}`;
+    const name = nameOf(place);
+    selected.set(place, false);
     if (skipped.length) throw new Error(`Skipped ${name}: ${skipped[0].reason}`);
     return discarded ? `Discarded ${name}.` : `${name} was already ${redriven ? 'redriven' : 'discarded'}.`;
   }
@@ -53,23 +59,38 @@ export function deadLetters(queue, signal) {
   function row(letter, text) {
     const { partition, offset, ts_ms: at, reason, attempts } = letter;
     const place = `${partition}:${offset}`;
-    return [place, { text: clock(at), sort: at }, ...preview(`Dead letter ${place}`, text, at), reason, attempts, actions(letter)];
+    return [place, { text: clock(at), sort: at }, ...preview(`Dead letter ${place}`, text, at), reason, attempts, actions(letter), ...(mayAct ? [letter.redriven ? '' : selected.checkbox(letter)] : [])];
   }
 
-  const all = input('redriven', { type: 'checkbox', onchange: () => list.restart() });
+  function filter() {
+    wanted = reason.value;
+    // It would also redrive those that the filter hides.
+    everything.hidden = Boolean(wanted);
+    selected.clear();
+    list.restart();
+  }
+
+  const all = input('redriven', { type: 'checkbox', onchange: filter });
+  const reason = input('reason', { type: 'search', placeholder: 'Reason contains', 'aria-label': 'Reason contains', onchange: filter, oninput: () => reason.value || filter() });
+  const everything = button('Redrive all…', { onclick: () => redriveAll(queue, signal, filter) });
   const list = pager(
     signal,
     {
       caption: 'Dead letters',
-      columns: ['Offset', 'Time', '*Key', '*Value', '*Reason', '#Attempts', mayAct ? 'Action' : 'State'],
-      path: () => `${path}/dead-letters?topic=${topic}&include_redriven=${all.checked}`,
+      columns: ['Offset', 'Time', '*Key', '*Value', '*Reason', '#Attempts', ...(mayAct ? ['Action', 'Select'] : ['State'])],
+      path: () => `${path}/dead-letters?${new URLSearchParams({ topic, include_redriven: String(all.checked), ...(wanted && { reason: wanted }) })}`,
       member: 'dead_letters',
       row,
-      none: 'No dead letters.',
+      get none() {
+        return wanted ? 'No dead letters with that reason.' : 'No dead letters.';
+      },
     },
-    may.redrive && button('Redrive all…', { onclick: () => redriveAll(queue, signal, list.restart) }),
+    reason,
+    mayAct && button('Select all', { onclick: () => list.act(() => selected.selectAll(wanted)) }),
+    may.redrive && everything,
     h('label.check', all, 'Include redriven, discarded and processed'),
   );
+  list.element.lastElementChild?.before(selected.element);
   return list.element;
 }
 

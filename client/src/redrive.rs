@@ -15,6 +15,8 @@ use reqwest::Method;
 pub struct DeadLetterQuery {
     /// Whether to include dead letters that have been redriven, discarded or processed.
     pub include_redriven: bool,
+    /// If set, only dead letters whose reason contains this text, in the same case.
+    pub reason: Option<String>,
     /// The maximum number of dead letters to return, up to 1000.
     pub limit: Option<u32>,
     /// The [`DeadLetterPage::next`] of the previous page.
@@ -36,6 +38,7 @@ impl Admin {
         let request = Request::get(format!("/groups/{}/dead-letters", segment(group)))
             .query("topic", topic)
             .query_opt("include_redriven", query.include_redriven.then_some(true))
+            .query_opt("reason", query.reason.as_deref())
             .query_opt("limit", query.limit)
             .query_opt("after", query.after.as_deref());
         self.transport.json(request).await

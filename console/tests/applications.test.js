@@ -326,7 +326,7 @@ test('dead letters show their reasons and exact values, and are redriven one at 
   await button(page, 'Redrive 0:4').click();
   await sees(page, '0:4 was already redriven.');
   await page.getByLabel('Include redriven').check();
-  await page.getByRole('row', { name: /^0:3 .* redriven$/ }).waitFor();
+  await page.getByRole('row', { name: /^0:3 .* redriven –$/ }).waitFor();
   await page.getByLabel('Include redriven').uncheck();
 
   await button(page, 'Redrive all…').click();
@@ -366,6 +366,37 @@ test('a dead letter is discarded after a confirmation, and is then redriven only
   await button(page, 'Close').click();
   await button(page, 'Redrive 0:0').click();
   await sees(page, 'Redrove 0:0.');
+});
+
+test('dead letters are counted, filtered by reason, and redriven or discarded as a selection', async () => {
+  await topic('stickers', numbered(140));
+  await api('POST', 'ack', { topic: 'stickers', group_id: 'stampers', dead: await take('stickers', 'stampers', 30), reason: 'paper & ink: 100 % used' });
+  await deadLetter('stickers', 'stampers', 110);
+  await eventually('the count', async () => (await api('GET', 'groups/stampers')).work[0].pending_dead_letters === 140);
+  const page = await open(2, '');
+  await sees(page, '140 in stampers');
+  await capture(page, 'overview-dead-letters');
+  await follow(page, '140 in stampers');
+  await sees(page, '140 pending dead letters');
+  await capture(page, 'queue-dead-letters');
+
+  await follow(page, 'dead letters');
+  await page.getByLabel('Reason contains').fill('& ink: 100 %');
+  await page.keyboard.press('Enter');
+  await button(page, 'Redrive all…').waitFor({ state: 'hidden' });
+  await button(page, 'Select all').click();
+  await page.getByRole('checkbox', { name: 'Select 0:1', exact: true, checked: true }).click();
+  await sees(page, '29 selected');
+  await capture(page, 'selection');
+  await button(page, 'Redrive selected').click();
+  await sees(page, '29 of 29 dead letters redriven.');
+  await cell(page, '0:0').waitFor({ state: 'detached' });
+
+  await page.getByLabel('Select 0:1', { exact: true }).check();
+  await button(page, 'Discard selected…').click();
+  await button(page, 'Discard the selection').click();
+  await sees(page, 'No dead letters with that reason.');
+  await sees(page, '110 pending dead letters');
 });
 
 test('delayed records are published, listed and cancelled', async () => {
@@ -476,7 +507,7 @@ test('users are offered what their grants allow, and brokers accept all of it', 
   assert.deepEqual(await offers(reader, 'topics/parcels/delayed', '1 record pending'), ['Refresh']);
 
   const manager = await user(['read', 'manage'], 'groups/couriers');
-  assert.deepEqual(await offers(manager, 'groups/couriers/dead-letters', 'order-1'), ['Reset…', 'Pause', 'Refresh', 'Discard…']);
+  assert.deepEqual(await offers(manager, 'groups/couriers/dead-letters', 'order-1'), ['Reset…', 'Pause', 'Select all', 'Refresh', 'Discard…']);
   assert.deepEqual(await offers(manager, 'topics/parcels/delayed', '1 record pending'), ['Cancel all…', 'Refresh']);
   assert.deepEqual(await offers(manager, 'groups/couriers/jobs', '0:2'), ['Reset…', 'Pause', 'Look up…', 'Retry all now', 'Retry now']);
   await button(manager, 'Retry now: 0:2').click();

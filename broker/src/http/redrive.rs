@@ -29,6 +29,7 @@ const LIMIT_DEFAULT: usize = 100;
         ("topic" = String, Query, description = "The queue's topic"),
         ("include_redriven" = Option<bool>, Query, description = "Also list the dead letters that have been redriven, \
             discarded or processed"),
+        ("reason" = Option<String>, Query, description = "Only dead letters whose reason contains this text, in the same case"),
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "The most dead letters to \
             return; default 100"),
         ("after" = Option<String>, Query, description = "The `next` of the previous page"),
@@ -49,6 +50,7 @@ pub(crate) async fn list_dead_letters(
     let request = ListRequest {
         topic: query.required("topic").to_owned(),
         include_redriven: query.flag("include_redriven"),
+        reason: query.text("reason").unwrap_or_default().to_owned(),
         limit: query
             .number("limit", 1, REDRIVE_STEP_LETTERS)
             .unwrap_or(LIMIT_DEFAULT),

@@ -52,6 +52,7 @@ const FILES: &[(&str, &[u8])] = files![
     "redrive.js",
     "scan.js",
     "search.js",
+    "selection.js",
     "session.js",
     "settings.js",
     "style.css",

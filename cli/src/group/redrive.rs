@@ -6,6 +6,8 @@ use crate::exit::Failure;
 use crate::output::{OutputArgs, escaped, shortened, table};
 use crate::subscribe::start::shown;
 use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use pubsub_client::admin::Admin;
 use pubsub_client::redrive::DeadLetterQuery;
 use pubsub_core::ids::GroupId;
 use pubsub_core::limits::POLL_RECORDS_MAX;
@@ -37,6 +39,9 @@ pub(crate) struct DeadLettersArgs {
     /// Also list the dead letters that have been redriven, discarded or processed
     #[arg(long)]
     include_redriven: bool,
+    /// List only the dead letters whose reason contains this text
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    reason: Option<String>,
     /// List at most this many
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
@@ -61,6 +66,9 @@ pub(crate) struct RedriveArgs {
     /// Redrive only this dead letter, as `pubsub group dead-letters` lists it; can be repeated [default: all]
     #[arg(long = "id", value_name = "PARTITION:OFFSET", value_parser = id)]
     ids: Vec<DeadLetterId>,
+    /// Redrive only the pending dead letters whose reason contains this text
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new(), conflicts_with = "ids")]
+    reason: Option<String>,
     #[command(flatten)]
     output: OutputArgs,
     #[command(flatten)]
@@ -77,8 +85,11 @@ pub(crate) struct DiscardArgs {
     #[arg(long)]
     topic: String,
     /// The dead letter, as `pubsub group dead-letters` lists it; can be repeated
-    #[arg(long = "id", value_name = "PARTITION:OFFSET", value_parser = id, required = true)]
+    #[arg(long = "id", value_name = "PARTITION:OFFSET", value_parser = id, required_unless_present = "reason")]
     ids: Vec<DeadLetterId>,
+    /// Discard the pending dead letters whose reason contains this text
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new(), conflicts_with = "ids")]
+    reason: Option<String>,
     #[command(flatten)]
     output: OutputArgs,
     #[command(flatten)]
@@ -99,6 +110,7 @@ pub(super) async fn list(args: DeadLettersArgs) -> Result<(), Failure> {
     let mut query = DeadLetterQuery::default();
     let mut letters = Vec::new();
     query.include_redriven = args.include_redriven;
+    query.reason = args.reason;
     query.after = args.after;
     let mut left = args.limit;
     loop {
@@ -114,17 +126,23 @@ pub(super) async fn list(args: DeadLettersArgs) -> Result<(), Failure> {
         letters.append(&mut page.dead_letters);
         if left == 0 || page.next.is_none() {
             page.dead_letters = letters;
-            args.output.print(&page, listing);
+            args.output
+                .print(&page, |page| listing(page, query.reason.is_some()));
             return Ok(());
         }
         query.after = page.next;
     }
 }
 
-fn listing(page: &DeadLetterPage) -> String {
+fn listing(page: &DeadLetterPage, is_filtered: bool) -> String {
     if page.dead_letters.is_empty() {
+        let kind = if is_filtered {
+            "with that reason"
+        } else {
+            "to redrive"
+        };
         return format!(
-            "group {} has no dead letters of topic {} to redrive",
+            "group {} has no dead letters of topic {} {kind}",
             page.group, page.topic
         );
     }
@@ -168,10 +186,35 @@ fn redriven_cell(letter: &DeadLetter) -> &'static str {
     }
 }
 
+/// Returns all pending dead letters whose reason contains `text`.
+async fn with_reason(
+    admin: &Admin,
+    group: &str,
+    topic: &str,
+    text: String,
+) -> Result<Vec<DeadLetterId>, Failure> {
+    let mut query = DeadLetterQuery::default();
+    query.reason = Some(text);
+    query.limit = Some(POLL_RECORDS_MAX);
+
+    let mut ids = Vec::new();
+    loop {
+        let page = known(admin, admin.dead_letters(group, topic, &query).await).await?;
+        ids.extend(page.dead_letters.iter().map(DeadLetter::id));
+        query.after = page.next;
+        if query.after.is_none() {
+            return Ok(ids);
+        }
+    }
+}
+
 pub(super) async fn run(args: RedriveArgs) -> Result<(), Failure> {
     let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
     let group = args.group.as_str();
-    let result = if args.ids.is_empty() {
+    let result = if let Some(text) = args.reason {
+        let ids = with_reason(&admin, group, &args.topic, text).await?;
+        admin.redrive_selected(group, &args.topic, &ids).await
+    } else if args.ids.is_empty() {
         admin.redrive(group, &args.topic).await
     } else {
         admin.redrive_selected(group, &args.topic, &args.ids).await
@@ -215,9 +258,12 @@ fn report(total: &Redriven) -> String {
 
 pub(super) async fn discard(args: DiscardArgs) -> Result<(), Failure> {
     let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
-    let result = admin
-        .discard_dead_letters(args.group.as_str(), &args.topic, &args.ids)
-        .await;
+    let group = args.group.as_str();
+    let ids = match args.reason {
+        Some(text) => with_reason(&admin, group, &args.topic, text).await?,
+        None => args.ids,
+    };
+    let result = admin.discard_dead_letters(group, &args.topic, &ids).await;
     let total = known(&admin, result).await?;
 
     args.output.print(&total, discard_report);

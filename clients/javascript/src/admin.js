@@ -1,7 +1,7 @@
 // Looking at a cluster and managing it: topics, brokers, groups. Answers are the JSON objects of the API.
 
 import { refusedWith } from './errors.js';
-import { FLAG, TIME, WHOLE, checked, oneOf, placeOf, refuseUnknown, segment, timeMs } from './options.js';
+import { FLAG, TEXT, TIME, WHOLE, checked, oneOf, placeOf, refuseUnknown, segment, timeMs } from './options.js';
 import { itemsOf, listed, readDeadLetters, readDelayed, readJobDetail, readJobs, selectionsOf } from './pages.js';
 
 /** @typedef {Record<string, any>} Json */
@@ -353,13 +353,13 @@ export class Admin {
    * @template [T=any] The type of the records' values.
    * @param {string} group
    * @param {string} topic The queue's topic, not the dead-letter topic.
-   * @param {{ includeRedriven?: boolean }} [filter]
+   * @param {{ includeRedriven?: boolean, reason?: string }} [filter] With `reason`, only those whose reason contains that text.
    * @returns {AsyncGenerator<import('./pages.js').DeadLetterRecord<T>, void>}
    */
   deadLetters(group, topic, filter = {}) {
-    const { includeRedriven } = checked('deadLetters', filter, { includeRedriven: FLAG });
+    const { includeRedriven, reason } = checked('deadLetters', filter, { includeRedriven: FLAG, reason: TEXT });
     const path = queuePath(group, topic, 'dead-letters');
-    return itemsOf((page) => this.#call('GET', path, { topic, include_redriven: includeRedriven, ...page }), readDeadLetters);
+    return itemsOf((page) => this.#call('GET', path, { topic, include_redriven: includeRedriven, reason, ...page }), readDeadLetters);
   }
 
   /**

@@ -124,6 +124,8 @@ def test_a_discarded_dead_letter_is_redriven_only_if_it_is_selected(cluster, cli
     assert admin.discard_dead_letters(group, topic, [first])["discarded"] == 1
     assert asyncio.run(discard_again())["already_discarded"] == 1
     assert list(admin.dead_letters(group, topic)) == [second]
+    assert list(admin.dead_letters(group, topic, reason=second.reason[1:])) == [second]
+    assert list(admin.dead_letters(group, topic, reason="absent")) == []
     assert [letter.discarded for letter in admin.dead_letters(group, topic, include_redriven=True)] == [True, False]
 
     result = admin.redrive(group, topic)

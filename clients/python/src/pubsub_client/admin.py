@@ -274,12 +274,13 @@ class Admin:
         return run(queues.retry(self._transport, group, topic, jobs), self._http)
 
     @checks.named_options
-    def dead_letters(self, group: str, topic: str, *, include_redriven: bool = False) -> Iterator[DeadLetterRecord]:
+    def dead_letters(self, group: str, topic: str, *, include_redriven: bool = False, reason: Optional[str] = None) -> Iterator[DeadLetterRecord]:
         """Iterate over the group's dead letters. `topic` is the queue's topic, not the dead-letter topic.
 
         Those that are redriven, discarded or processed are listed only with `include_redriven`.
+        With `reason`, only those are listed whose reason contains that text.
         """
-        return queues.dead_letters(group, topic, include_redriven).iterate(self._transport, self._http)
+        return queues.dead_letters(group, topic, include_redriven, reason).iterate(self._transport, self._http)
 
     def redrive(self, group: str, topic: str, dead_letters: Optional[Positions] = None) -> Json:
         """Return all dead letters, or the given ones, to the group. The result has `redriven`, `already_redriven` and `skipped`.
@@ -413,9 +414,9 @@ class AsyncAdmin:
         return await run_async(queues.retry(self._transport, group, topic, jobs), self._http)
 
     @checks.named_options
-    def dead_letters(self, group: str, topic: str, *, include_redriven: bool = False) -> AsyncIterator[DeadLetterRecord]:
+    def dead_letters(self, group: str, topic: str, *, include_redriven: bool = False, reason: Optional[str] = None) -> AsyncIterator[DeadLetterRecord]:
         """As `Admin.dead_letters`; use `async for`."""
-        return queues.dead_letters(group, topic, include_redriven).iterate_async(self._transport, self._http)
+        return queues.dead_letters(group, topic, include_redriven, reason).iterate_async(self._transport, self._http)
 
     async def redrive(self, group: str, topic: str, dead_letters: Optional[Positions] = None) -> Json:
         """As `Admin.redrive`."""

@@ -128,9 +128,11 @@ def cancel(transport: Transport, group: str, topic: str, selected: Positions) ->
     return total
 
 
-def dead_letters(group: str, topic: str, include_redriven: bool) -> Listing[DeadLetterRecord]:
+def dead_letters(group: str, topic: str, include_redriven: bool, reason: str | None) -> Listing[DeadLetterRecord]:
     """Return the dead letters of a group."""
     checks.flag("include_redriven", include_redriven)
+    if reason is not None:
+        checks.text("reason", reason)
 
     def read(page: Mapping[str, Any]) -> list[DeadLetterRecord]:
         return [
@@ -145,7 +147,7 @@ def dead_letters(group: str, topic: str, include_redriven: bool) -> Listing[Dead
             for wire in page["dead_letters"]
         ]
 
-    query = {"topic": topic, "include_redriven": True if include_redriven else None}
+    query = {"topic": topic, "include_redriven": True if include_redriven else None, "reason": reason}
     return Listing(_path(group, topic, "dead-letters"), query, read)
 
 

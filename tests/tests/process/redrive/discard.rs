@@ -161,3 +161,35 @@ async fn a_redrive_leaves_out_what_the_groups_workers_finished_but_not_what_they
     assert_eq!(redrive_one(&queue, 1).await, 1);
     assert_eq!(values(&queue.records(0).await), [0, 2, 3, 4, 1]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reason_selects_the_dead_letters_to_list_redrive_and_discard() {
+    let cluster = CLUSTER.get().await;
+    let queue = Queue::create(&cluster, "rf=3").await;
+    let dead = queue.create_dead_letter_topic().await;
+    for (offset, reason) in (0..).zip(["a timeout", "invalid", "other", "timeout again"]) {
+        let mut letter = queue.letter(0, offset);
+        letter["headers"]["dead-letter-reason"] = json!(reason);
+        queue
+            .call(&format!("POST /topics/{}/publish", dead.name), letter)
+            .await;
+    }
+
+    let (group, topic) = (&queue.group, &queue.topic.name);
+    let list = format!("GET /groups/{group}/dead-letters?topic={topic}&reason=timeout");
+    let page = queue.call(&list, Value::Null).await;
+    assert_eq!(values(page["dead_letters"].as_array().unwrap()), [0, 3]);
+
+    for (action, reason) in [
+        ("redrive", "absent"),
+        ("redrive", "timeout"),
+        ("discard", "valid"),
+    ] {
+        let command = format!("group {action} {group} --topic {topic} --reason {reason}");
+        assert_eq!(queue.cli(&command).await.0, 0);
+    }
+    assert_eq!(
+        states(&queue).await,
+        ["redriven", "discarded", "pending", "redriven"]
+    );
+}

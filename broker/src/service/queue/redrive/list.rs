@@ -22,6 +22,8 @@ pub(crate) struct ListRequest {
     pub(crate) topic: String,
     /// Whether to list the redriven, discarded and processed dead letters too.
     pub(crate) include_redriven: bool,
+    /// Only dead letters whose reason contains this text are listed.
+    pub(crate) reason: String,
     pub(crate) limit: usize,
     pub(crate) after: Option<String>,
 }
@@ -107,7 +109,7 @@ pub(crate) async fn list(
         }
         let wants = |offset: Offset| !hidden.contains(offset);
         let records_max = request.limit.max(READ_RECORDS_MIN);
-        let page = match source
+        let mut page = match source
             .read(
                 partition,
                 position.offset..retained.end,
@@ -127,6 +129,8 @@ pub(crate) async fn list(
             Err(error) => return Err(error),
         };
         budget.spend(&page);
+        page.letters
+            .retain(|letter| letter.reason.contains(&request.reason));
         position.offset = listing
             .add(partition, page.letters, marks, &excluded, request.limit)
             .unwrap_or(page.next);
