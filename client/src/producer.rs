@@ -6,9 +6,11 @@
 //! ([`PublishError::Unknown`]) or definitely was not ([`PublishError::No`]).
 
 mod batch;
+mod combined;
 mod dedup;
 mod delayed;
 mod lanes;
+mod queued;
 
 pub use batch::{BatchProducer, Ticket};
 pub use dedup::{Deduplicated, IdempotencyKey, InvalidIdempotencyKey};
@@ -17,7 +19,7 @@ pub use delayed::Due;
 use crate::record::{Bodies, NewRecord, RecordError};
 use crate::spans::Span;
 use crate::transport::{Answer, CallError, Effect, Request, Transport, segment};
-use lanes::Lanes;
+use lanes::{Lane, Lanes};
 use pubsub_api::limits::{LARGE_RECORD_BYTES_MAX, RECORD_BYTES_MAX};
 use pubsub_api::record::Acks;
 use pubsub_api::wire::admin::Partitioner;
@@ -32,6 +34,7 @@ use reqwest::header::HeaderValue;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
 /// How much longer the client waits for a response than the commit timeout that it sends to the
@@ -209,7 +212,7 @@ impl Producer {
     }
 
     /// Publishes one record and waits for the acknowledgment that [`ProducerConfig::acks`]
-    /// specifies.
+    /// specifies. Concurrent calls of an idempotent producer and its clones share requests.
     ///
     /// # Errors
     /// See [`PublishError`].
@@ -233,15 +236,26 @@ impl Producer {
             }
             (partition, _) => partition,
         };
+        if let (Some(lanes), Some(partition)) = (&self.lanes, partition)
+            && combined::can_combine(record)
+        {
+            return self.publish_combined(lanes, partition, record, begun).await;
+        }
+
         let answer = self
             .send(partition, 1, begun, |request| request.json(&record.body()))
             .await?;
+        self.only_delivery(&answer)
+    }
+
+    /// Converts the response to a publish of a single record.
+    fn only_delivery(&self, answer: &Answer) -> Result<Delivery, PublishError> {
         if self.config.delay.is_some() {
-            return self.delayed(&answer);
+            return self.delayed(answer);
         }
         let published: Published = answer.json()?;
         Ok(self.delivery(
-            &answer,
+            answer,
             Placed {
                 partition: published.partition,
                 offset: published.offset,
@@ -459,18 +473,44 @@ impl Producer {
                 .send(request.deadline(self.left(begun)))
                 .await?);
         };
-        let Ok(mut lane) = tokio::time::timeout(self.left(begun), lanes.lane(partition)).await
-        else {
+
+        // Later calls must not overtake this one by joining an earlier request.
+        lanes.queued().remove(&partition);
+        let mut lane = self.await_turn(lanes, partition, begun).await?;
+        self.send_in_sequence(lanes, &mut lane, request, count, begun)
+            .await
+    }
+
+    /// Waits until the earlier publishes to a partition have finished.
+    async fn await_turn(
+        &self,
+        lanes: &Lanes,
+        partition: u32,
+        begun: Instant,
+    ) -> Result<OwnedMutexGuard<Lane>, PublishError> {
+        let lane = tokio::time::timeout(self.left(begun), lanes.lane(partition)).await;
+        lane.map_err(|_| {
             let last = format!(
                 "timed out waiting for earlier publishes to partition {partition} to finish"
             );
             let waited = begun.elapsed();
-            return Err(PublishError::No(CallError::Unavailable {
+            PublishError::No(CallError::Unavailable {
                 tries: 0,
                 waited,
                 last,
-            }));
-        };
+            })
+        })
+    }
+
+    /// Sends a request with `count` records, under their partition's next sequence number.
+    async fn send_in_sequence(
+        &self,
+        lanes: &Lanes,
+        lane: &mut Lane,
+        request: Request,
+        count: u32,
+        begun: Instant,
+    ) -> Result<Answer, PublishError> {
         let sequence = lane.begin(count);
         let request = request
             .deadline(self.left(begun))

@@ -5,11 +5,12 @@
 //! number until its outcome is known. If the outcome stays unknown, the lane restarts with a higher
 //! epoch, which also fences any request that is still in flight.
 
+use super::queued::Queued;
 use pubsub_api::record::Producer as Sequence;
 use pubsub_api::wire::admin::Partitioner;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
@@ -90,6 +91,7 @@ pub(super) struct Known {
 pub(super) struct Lanes {
     id: Uuid,
     by_partition: Mutex<BTreeMap<u32, Arc<tokio::sync::Mutex<Lane>>>>,
+    queued: Mutex<BTreeMap<u32, Queued>>,
     /// The topic's partition count, and when it was cached. `None` until it has been fetched.
     partitions: Mutex<Option<(u32, Instant)>>,
     partitioner: Mutex<Partitioner>,
@@ -101,6 +103,7 @@ impl Lanes {
         Self {
             id: Uuid::new_v4(),
             by_partition: Mutex::default(),
+            queued: Mutex::default(),
             partitions: Mutex::default(),
             partitioner: Mutex::default(),
             turn: AtomicU32::new(rand::random()),
@@ -120,7 +123,15 @@ impl Lanes {
             let fresh = || Arc::new(tokio::sync::Mutex::new(Lane::new(self.id)));
             Arc::clone(lanes.entry(partition).or_insert_with(fresh))
         };
-        lane.lock_owned().await
+        // A task that has used up its budget would otherwise yield before it has a place in line.
+        tokio::task::unconstrained(lane.lock_owned()).await
+    }
+
+    /// Returns the request of each partition that further calls may be able to join.
+    pub(super) fn queued(&self) -> MutexGuard<'_, BTreeMap<u32, Queued>> {
+        self.queued
+            .lock()
+            .expect("no code panics while it holds the requests")
     }
 
     /// Returns the topic's cached partition count, if any. When the count has expired, only one
