@@ -74,6 +74,14 @@ impl Queue {
         said
     }
 
+    /// Returns the receipts with one kind of verdict, however they were divided among requests.
+    fn reported(&self, kind: &str) -> Vec<String> {
+        let of_kind = self.said().into_iter().filter(|(what, ..)| what == kind);
+        let mut receipts = Vec::from_iter(of_kind.flat_map(|(_, receipts, _)| receipts));
+        receipts.sort();
+        receipts
+    }
+
     async fn wait_for(&self, is_so: impl Fn(&Self) -> bool) {
         let seen = async {
             loop {
@@ -127,15 +135,17 @@ async fn take(State(queue): State<Queue>, Json(body): Json<Value>) -> Response {
         let problem = Problem::of(ProblemCode::Unavailable, "no coordinator");
         return (StatusCode::SERVICE_UNAVAILABLE, Json(problem)).into_response();
     }
+    let count = body["max_records"].as_u64().unwrap();
     queue.takes.lock().unwrap().push(body);
     queue.asked.notify_waiters();
     if let Some(gate) = &queue.gate {
         gate.acquire().await.unwrap().forget();
     }
-    let next = queue.records.lock().unwrap().pop_front();
-    let waiting_for = next.is_none().then_some("records");
-    let records: Vec<Value> = next
-        .into_iter()
+    let next: Vec<_> = (0..count)
+        .filter_map(|_| queue.records.lock().unwrap().pop_front())
+        .collect();
+    let waiting_for = next.is_empty().then_some("records");
+    let records: Vec<Value> = next.iter()
         .map(|(offset, attempt)| {
             json!({
                 "receipt": format!("0:{offset}:1"), "attempt": attempt, "partition": 0, "offset": offset, "ts_ms": 0,
@@ -145,7 +155,7 @@ async fn take(State(queue): State<Queue>, Json(body): Json<Value>) -> Response {
         .collect();
     let ack_wait_ms = queue.ack_wait_ms.unwrap_or(30_000);
     let mut response = json!({"topic": "t", "records": records, "ack_wait_ms": ack_wait_ms, "waiting_for": waiting_for, "replica_id": 1});
-    if queue.is_blocked && next.is_none() {
+    if queue.is_blocked && next.is_empty() {
         response["blocked"] = json!({"cause": "open_jobs", "message": "it is full"});
     }
     Json(response).into_response()
@@ -357,10 +367,8 @@ async fn a_worker_that_is_stopped_finishes_what_runs_and_takes_no_more() {
         Ok(())
     };
     worker.run(stop.notified(), handler).await.unwrap();
-    let said = queue.said();
-    let done = said.iter().filter(|(what, ..)| what == "done").count();
-    assert_eq!(done, 2, "{said:?}");
-    assert_eq!(queue.takes.lock().unwrap().len(), 2, "{said:?}");
+    assert_eq!(queue.reported("done"), receipts(0..2));
+    assert_eq!(queue.takes.lock().unwrap().len(), 1);
 }
 
 #[tokio::test]
@@ -384,17 +392,12 @@ async fn records_that_come_to_a_worker_that_ends_are_given_back() {
     // Stop the worker after it has requested records, but before they arrive.
     let stop = async {
         queue
-            .wait_for(|queue| queue.takes.lock().unwrap().len() == 2)
+            .wait_for(|queue| queue.takes.lock().unwrap().len() == 1)
             .await;
-        gate.add_permits(2);
+        gate.add_permits(1);
     };
     worker.run(stop, handler).await.unwrap();
-    let mut said = queue.said();
-    said.sort();
-    assert_eq!(
-        said,
-        [0, 1].map(|offset| ("back".to_owned(), receipts([offset]), None))
-    );
+    assert_eq!(queue.reported("back"), receipts(0..2));
     assert_eq!(calls.load(Ordering::SeqCst), 0, "none was begun");
 }
 
@@ -459,7 +462,7 @@ async fn a_worker_ends_after_as_many_records_as_it_was_told() {
         .run(std::future::pending::<()>(), async |_| Ok(()))
         .await
         .unwrap();
-    assert_eq!(queue.said().len(), 3);
+    assert_eq!(queue.reported("done"), receipts(0..3));
     assert_eq!(queue.records.lock().unwrap().len(), 6);
 }
 
@@ -610,10 +613,7 @@ async fn redeliveries_of_a_hung_record_do_not_occupy_the_whole_worker() {
             Ok(())
         };
 
-        let count = |kind: &str| {
-            let said = queue.said();
-            u32::try_from(said.iter().filter(|(what, ..)| what == kind).count()).unwrap()
-        };
+        let count = |kind| u32::try_from(queue.reported(kind).len()).unwrap();
         tokio::select! {
             ended = worker.run(std::future::pending::<()>(), handler) => panic!("the worker ended: {ended:?}"),
             () = queue.wait_for(|_| count("done") == 1 && count("retry") == 6 - hung_max) => {}
@@ -648,4 +648,24 @@ async fn on_request_a_hung_handler_is_cancelled_and_its_attempt_fails() {
         ("done".to_owned(), receipts([1]), None),
     ];
     assert_eq!(queue.said(), expected);
+}
+
+#[tokio::test]
+async fn handlers_that_end_together_share_a_request_for_as_many_records() {
+    let queue = Queue::of(0..128);
+    let config = WorkConfig {
+        at_once: 64,
+        until_empty: true,
+        ..WorkConfig::new("t", "g")
+    };
+    let worker = queue.worker(config).await;
+    let never = std::future::pending::<()>();
+    worker.run(never, async |_| Ok(())).await.unwrap();
+
+    let takes = queue.takes.lock().unwrap();
+    let sizes = takes.iter().map(|body| {
+        let done = body["done"].as_array().map_or(0, Vec::len);
+        (done, body["max_records"].as_u64().unwrap())
+    });
+    assert_eq!(Vec::from_iter(sizes), [(0, 64), (64, 64), (64, 64)]);
 }

@@ -1,16 +1,17 @@
 //! Runs a worker. The worker runs `at_once` concurrent loops. Each loop processes one record at a
-//! time, and sends one request per record, or two if the worker has several topics.
+//! time.
+
+mod requests;
 
 use super::renewal::Renewal;
-use super::{Blocked, Failed, Taken, TakenRecord, Verdicts, WorkConfig, Worker};
+use super::{Failed, TakenRecord, Verdicts, WorkConfig, Worker};
 use crate::spans::Span;
 use crate::transport::CallError;
 use futures::FutureExt;
 use futures::future::join_all;
 use pubsub_api::ids::Offset;
 use pubsub_api::wire::error::ProblemCode;
-use pubsub_api::work::WaitingFor;
-use serde::Deserialize;
+use requests::{Requests, Share};
 use std::borrow::Cow;
 use std::panic::AssertUnwindSafe;
 use std::sync::Mutex;
@@ -22,28 +23,12 @@ use tokio::time::Instant;
 /// How long the worker pauses after a request for records has failed on all its retries because of
 /// a broker outage.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long a stopping worker waits for the response to a request for records, measured from when
-/// the request was sent. The worker waits because a response with records may already be in flight.
-const ON_THE_WAY: Duration = Duration::from_millis(500);
-/// The longest time that a request for records waits at the broker, while `until_empty` is set or
-/// no broker has responded yet.
-const BRIEF_WAIT: Duration = Duration::from_secs(1);
-/// The minimum interval between a worker's reports that its queue is blocked.
-const BLOCKED_INTERVAL: Duration = Duration::from_secs(60);
 /// How many handlers may run for one record. The second lets a record succeed whose first attempt
 /// hangs by chance. More would let a record that always hangs occupy the whole worker.
 const HANDLERS_PER_RECORD_MAX: usize = 2;
 
 /// A record's topic, partition and offset.
 type Position = (String, u32, Offset);
-
-/// The part of a response that [`Taken`] has no field for.
-#[derive(Deserialize)]
-struct Notes {
-    blocked: Option<Blocked>,
-    #[serde(default)]
-    warnings: Vec<String>,
-}
 
 /// The state that is shared by the concurrent processing loops of one worker.
 #[derive(Debug)]
@@ -63,6 +48,7 @@ pub(super) struct Run<'a> {
     warnings: Mutex<Vec<String>>,
     /// The record of each running handler, so at most `at_once` entries.
     running: Mutex<Vec<Position>>,
+    requests: Requests,
 }
 
 impl<'a> Run<'a> {
@@ -75,6 +61,7 @@ impl<'a> Run<'a> {
             blocked_reported: Mutex::new(None),
             warnings: Mutex::new(Vec::new()),
             running: Mutex::new(Vec::new()),
+            requests: Requests::new(),
         }
     }
 
@@ -96,6 +83,8 @@ impl<'a> Run<'a> {
             biased;
             () = stopped => Ok(()),
             outcomes = loops => outcomes.into_iter().collect(),
+            // After the loops, so that all those that are ready share a request.
+            never = self.send_requests() => match never {},
         }
     }
 
@@ -125,12 +114,10 @@ impl<'a> Run<'a> {
                 None => break Ok(()),
             };
             self.answered.store(true, Ordering::Relaxed);
-            self.tell_refused(&taken.refused);
             verdicts = Verdicts::default();
-            let Some(record) = taken.records.into_iter().next() else {
+            let Some(record) = taken.record else {
                 self.free_call();
-                if self.worker.config.until_empty && taken.waiting_for == Some(WaitingFor::Records)
-                {
+                if self.worker.config.until_empty && taken.is_exhausted {
                     break Ok(());
                 }
                 continue;
@@ -138,9 +125,8 @@ impl<'a> Run<'a> {
             if self.worker.has_selector() {
                 source = Cow::Owned(self.worker.for_topic(&taken.topic));
             }
-            let ack_wait = Duration::from_millis(taken.ack_wait_ms);
             let pause;
-            (verdicts, pause) = self.handle(&source, record, ack_wait, handler).await;
+            (verdicts, pause) = self.handle(&source, record, taken.ack_wait, handler).await;
             if !pause.is_zero() {
                 self.back_off(&source, &mut verdicts, pause).await;
             }
@@ -186,7 +172,7 @@ impl<'a> Run<'a> {
         &self,
         source: &Worker,
         verdicts: &mut Verdicts,
-    ) -> Option<Result<Taken, CallError>> {
+    ) -> Option<Result<Share, CallError>> {
         // A request for several topics cannot carry outcomes.
         if self.worker.has_selector() {
             if let Err(error) = self.settle(source, verdicts).await {
@@ -198,100 +184,7 @@ impl<'a> Run<'a> {
             }
         }
 
-        let config = &self.worker.config;
-        let is_brief = config.until_empty || !self.answered.load(Ordering::Relaxed);
-        let wait = if is_brief {
-            config.wait.min(BRIEF_WAIT)
-        } else {
-            config.wait
-        };
-        let asked_at = Instant::now();
-        let answer = tokio::select! {
-            biased;
-            answer = self.worker.take_within(wait, 1, verdicts) => answer,
-            () = self.ended_since(asked_at) => return None,
-        };
-        let taken = answer.and_then(|answer| Ok((answer.json::<Taken>()?, answer)));
-        Some(match taken {
-            Ok((taken, answer)) => {
-                if (taken.records.is_empty() || self.worker.has_selector())
-                    && let Ok(notes) = answer.json::<Notes>()
-                {
-                    self.report_if_blocked(notes.blocked);
-                    self.report_warnings(notes.warnings);
-                }
-                if taken.records.is_empty()
-                    && asked_at.elapsed() < wait / 2
-                    && !*self.ending.borrow()
-                {
-                    // The long-poll returned early without records, which happens when a broker is
-                    // shutting down. Switch to another broker.
-                    self.worker.transport.pass_over(&answer.broker).await;
-                }
-                Ok(taken)
-            }
-            Err(error) => Err(error),
-        })
-    }
-
-    /// Reports why the queue is blocked, if a response without records says that it is.
-    fn report_if_blocked(&self, blocked: Option<Blocked>) {
-        let Some(blocked) = blocked else {
-            return;
-        };
-        if !self.is_report_due() {
-            return;
-        }
-
-        let WorkConfig { topic, group, .. } = &self.worker.config;
-        let (cause, reason) = (blocked.cause.as_str(), &blocked.message);
-        if let Some(notice) = self.worker.blocked_notice {
-            notice(&blocked);
-        } else if blocked.cause.is_setting() {
-            tracing::info!(%topic, %group, cause, %reason, "the work queue is at a limit that its settings impose");
-        } else {
-            tracing::warn!(%topic, %group, cause, %reason, "the work queue is blocked");
-        }
-    }
-
-    /// Logs the warnings that the previous response did not have.
-    fn report_warnings(&self, warnings: Vec<String>) {
-        let mut logged = self
-            .warnings
-            .lock()
-            .expect("no code panics while it holds this");
-        if *logged == warnings {
-            return;
-        }
-
-        for warning in warnings.iter().filter(|new| !logged.contains(new)) {
-            match self.worker.warning_notice {
-                Some(notice) => notice(warning),
-                None => tracing::warn!(group = %self.worker.config.group, "{warning}"),
-            }
-        }
-        *logged = warnings;
-    }
-
-    /// Returns `true` at most once per `BLOCKED_INTERVAL`.
-    fn is_report_due(&self) -> bool {
-        let mut reported = self
-            .blocked_reported
-            .lock()
-            .expect("no code panics while it holds this");
-        let is_due = reported.is_none_or(|at| at.elapsed() >= BLOCKED_INTERVAL);
-        if is_due {
-            *reported = Some(Instant::now());
-        }
-        is_due
-    }
-
-    /// Waits until the worker is stopping and `ON_THE_WAY` has passed since `asked_at`, the time at
-    /// which a request for records was sent. This gives a response that is already in flight time
-    /// to arrive.
-    async fn ended_since(&self, asked_at: Instant) {
-        self.ended().await;
-        tokio::time::sleep_until(asked_at + ON_THE_WAY).await;
+        self.take(verdicts).await
     }
 
     async fn ended(&self) {
@@ -439,35 +332,6 @@ impl<'a> Run<'a> {
         };
         self.ended().await;
         tokio::time::sleep(period).await;
-    }
-
-    /// Reports the outcome of the last record.
-    async fn settle(&self, source: &Worker, verdicts: &Verdicts) -> Result<(), CallError> {
-        if verdicts.is_empty() {
-            return Ok(());
-        }
-        match source.ack(verdicts).await {
-            Ok(_) => Ok(()),
-            Err(error) => match error.problem() {
-                Some(problem) if problem.code() == ProblemCode::ReceiptExpired => {
-                    self.tell_refused(&problem.refused);
-                    Ok(())
-                }
-                // Losing one of several topics does not stop the worker.
-                Some(problem)
-                    if self.worker.has_selector()
-                        && matches!(
-                            problem.code(),
-                            ProblemCode::TopicNotFound | ProblemCode::Forbidden
-                        ) =>
-                {
-                    let topic = &source.config.topic;
-                    tracing::warn!(%topic, %error, "could not report the outcome of a record");
-                    Ok(())
-                }
-                _ => Err(error),
-            },
-        }
     }
 
     fn tell_refused(&self, refused: &[String]) {
