@@ -122,11 +122,6 @@ impl Work {
         positions: &Positions,
         next: &mut Round,
     ) {
-        let is_over_share = request.take.is_some() && !self.admits_taker(&request.group);
-        if self.takers >= INBOX_MAX || is_over_share {
-            return next.reply_idempotent(ticket, Err(GroupError::Unavailable));
-        }
-
         let id = QueueId::new(&request.group, request.topic);
         self.add_queues(&id, request.partitions, positions);
         let refused = self.apply_verdicts(now, &id, &request.verdicts);
@@ -138,6 +133,11 @@ impl Work {
             };
             return next.reply_idempotent(ticket, Ok(GroupReply::Worked(worked)));
         };
+
+        // Only after the verdicts, so that idle workers cannot make finished jobs time out.
+        if !self.has_place_for_worker(&request.group) {
+            return next.reply_idempotent(ticket, Err(GroupError::Unavailable));
+        }
 
         let wait_ms = take.wait_ms.clamp(NEWEST_MS, WORK_WAIT_MS_MAX);
         let taker = Taker {

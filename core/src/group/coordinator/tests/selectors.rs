@@ -451,3 +451,31 @@ fn a_selection_keeps_its_topics_between_takes_without_counting_as_a_worker() {
     let delete = GroupRequest::Delete { group: group() };
     assert_eq!(site.ask(delete), Ok(GroupReply::Done));
 }
+
+#[test]
+fn jobs_are_acknowledged_while_no_further_worker_may_wait() {
+    let mut site = with_ends([2, 0, 0, 0]);
+    let receipts = [(); 2].map(|()| {
+        let ticket = site.start(&[0], false);
+        site.finish(ticket).worked.taken[0].0
+    });
+    for _ in 0..INBOX_MAX {
+        site.start(&[1], false);
+    }
+
+    for (receipt, take) in receipts.into_iter().zip([None, Some(Take::default())]) {
+        let verdicts = Verdicts {
+            done: vec![receipt],
+            ..Verdicts::default()
+        };
+        let reply = site.ask(GroupRequest::Work(WorkRequest {
+            group: group(),
+            topic: id(0),
+            partitions: 1,
+            verdicts,
+            take,
+        }));
+        assert_eq!(reply.err(), take.map(|_| GroupError::Unavailable));
+    }
+    assert_eq!(site.world.groups.work.describe(&group())[0].totals().out, 0);
+}
