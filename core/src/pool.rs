@@ -76,13 +76,21 @@ impl Pool {
         Self::SelectedTopics,
     ];
 
-    /// The pools that cluster health watches, because they refuse work until someone acts.
-    pub const WATCHED: [Self; 6] = [
+    /// The pools that degrade cluster health when full, because they refuse work until someone acts.
+    pub const CRITICAL: [Self; 5] = [
         Self::Metadata,
         Self::Grants,
         Self::WaitingWorkers,
         Self::QueueMemory,
         Self::DelayedPublishes,
+    ];
+
+    /// The further pools of which cluster health warns. The rest fill only briefly, or harmlessly.
+    pub const WATCHED: [Self; 5] = [
+        Self::RecordStreams,
+        Self::IdempotencyKeys,
+        Self::KafkaMembers,
+        Self::FetchSessions,
         Self::SelectedTopics,
     ];
 

@@ -14,7 +14,6 @@ use http::{HeaderValue, header};
 use jiff::Timestamp;
 use pubsub_core::control::Risks;
 use pubsub_core::control::image::{Image, TopicEntry};
-use pubsub_core::pool::Pool;
 use pubsub_core::wire::metrics::negotiated;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -203,8 +202,6 @@ pub(crate) async fn metrics(State(app): State<App>, call: Call) -> ServiceResult
         let body = json!({ "broker_id": app.id, "leases": leases, "owned_topics": owned, "gossip": monitor.gossip() });
         return Ok(Json(body).into_response());
     }
-    let streams = &app.record_streams;
-    monitor.show_pool(Pool::RecordStreams, streams.taken(), streams.limit());
     let mut out = monitor.metrics_text();
     if let Some(end) = out.rfind("# EOF") {
         out.truncate(end);

@@ -18,6 +18,7 @@ pub(crate) mod sse;
 
 use crate::service::Service;
 use crate::service::limits::memory::Memory;
+use crate::service::monitoring::stream_usage;
 use axum::extract::FromRef;
 pub(crate) use call::{Call, Segments, Whole};
 use pubsub_core::limits::EVENT_STREAMS_MAX;
@@ -62,11 +63,12 @@ impl FromRef<App> for Memory {
 
 impl App {
     pub(crate) fn new(service: Service, max_streams: usize) -> Self {
+        let usage = stream_usage(&service, max_streams);
         Self(Arc::new(AppState {
             service,
             requests: requests::Requests::new(),
             event_streams: slots::Slots::new(EVENT_STREAMS_MAX, "events"),
-            record_streams: slots::Slots::new(max_streams, "records"),
+            record_streams: slots::Slots::new(max_streams, "records").shown_in(usage),
         }))
     }
 }

@@ -30,7 +30,8 @@ impl PoolMetrics {
 
     /// Returns the last known usage of the watched pools that are nearly full, in percent.
     pub(crate) fn nearly_full(&self) -> BTreeMap<String, u64> {
-        let usages = Pool::WATCHED.into_iter().filter_map(|pool| {
+        let pools = Pool::CRITICAL.into_iter().chain(Pool::WATCHED);
+        let usages = pools.filter_map(|pool| {
             let label = PoolLabel { pool: pool.name() };
             let used = self.usage.get(&label)?.get().unsigned_abs();
             let limit = self.limit.get(&label)?.get().unsigned_abs();
@@ -38,6 +39,13 @@ impl PoolMetrics {
             (percent >= NEARLY_FULL_PERCENT).then(|| (pool.name().to_owned(), percent))
         });
         usages.collect()
+    }
+
+    /// Returns the gauge of an empty pool's usage, which the caller keeps up to date.
+    pub(crate) fn usage_of(&self, pool: Pool, limit: usize) -> Gauge {
+        self.set(pool, 0, limit);
+        let label = PoolLabel { pool: pool.name() };
+        self.usage.get_or_create(&label).clone()
     }
 
     pub(crate) fn set(&self, pool: Pool, used: usize, limit: usize) {

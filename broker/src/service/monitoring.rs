@@ -13,6 +13,7 @@ use crate::service::read::fetch::session_pool::show_fetch_sessions;
 use crate::service::read::tails::tail_usage;
 use crate::service::router::Operation;
 use gauges::{show_lags, show_state};
+use prometheus_client::metrics::gauge::Gauge;
 use pubsub_core::access::GRANTS_MAX;
 use pubsub_core::control::Status;
 use pubsub_core::group::{Listed, requests};
@@ -124,6 +125,11 @@ pub(crate) fn show_pools(service: &Service) {
     }
 }
 
+/// Returns the gauge of the open streams of records.
+pub(crate) fn stream_usage(service: &Service, limit: usize) -> Gauge {
+    service.metrics.pools.usage_of(Pool::RecordStreams, limit)
+}
+
 impl Monitor<'_> {
     /// Returns the state of the control plane.
     pub(crate) fn status(&self) -> Status {
@@ -203,11 +209,6 @@ impl Monitor<'_> {
             .memory_response_bytes
             .set(gauge(memory.response_bytes()));
         metrics.text()
-    }
-
-    /// Sets the metrics of a pool, for the next call of [`Self::metrics_text`].
-    pub(crate) fn show_pool(&self, pool: Pool, used: usize, limit: usize) {
-        self.0.metrics.pools.set(pool, used, limit);
     }
 
     /// Maps `topic|group` to the time at which the group's lease on the topic expires, in seconds

@@ -194,11 +194,10 @@ impl Health {
             .chain(certificates.iter().filter_map(|expiry| expiry.warning(now)))
             .collect();
         let safe = risks.without_vote.is_empty() && risks.disk_full.is_empty() && faults.is_empty();
-        // Any reader can choose a wide selector, and it affects no other.
-        let has_room = assessment
-            .full_pools
-            .iter()
-            .all(|(pool, percent)| *percent < 100 || pool == Pool::SelectedTopics.name());
+        let has_room = Pool::CRITICAL.iter().all(|pool| {
+            let percent = assessment.full_pools.get(pool.name());
+            percent.is_none_or(|percent| *percent < 100)
+        });
         let status = match (
             fine,
             safe && has_room && down.is_empty() && behind.count == 0,

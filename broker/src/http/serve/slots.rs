@@ -1,6 +1,8 @@
 //! Limits the number of open streams per broker, because each one holds a connection.
 
+use crate::metrics::gauge;
 use crate::service::error::{ServiceError, ServiceResult};
+use prometheus_client::metrics::gauge::Gauge;
 use pubsub_core::limits::STALLED_MS_MAX;
 use pubsub_core::pool;
 use pubsub_core::wire::error::ProblemCode;
@@ -49,6 +51,7 @@ struct OpenStream {
 struct Open {
     streams: BTreeMap<u64, OpenStream>,
     used: usize,
+    shown: Gauge,
     used_by_tenant: BTreeMap<Arc<str>, usize>,
     used_by_end_user: BTreeMap<Arc<str>, usize>,
     next: u64,
@@ -69,6 +72,7 @@ impl Open {
 
     fn count(&mut self, holder: &Holder, change: impl Fn(usize) -> usize) {
         self.used = change(self.used);
+        self.shown.set(gauge(self.used));
 
         for (name, used) in [
             (&holder.tenant, &mut self.used_by_tenant),
@@ -115,6 +119,12 @@ impl Slots {
             most,
             what,
         }
+    }
+
+    /// Keeps the number of slots in use in a gauge.
+    pub(crate) fn shown_in(self, gauge: Gauge) -> Self {
+        self.open().shown = gauge;
+        self
     }
 
     fn open(&self) -> MutexGuard<'_, Open> {
@@ -188,11 +198,6 @@ impl Slots {
     /// Returns the number of slots in use.
     pub(crate) fn taken(&self) -> usize {
         self.open().used
-    }
-
-    /// Returns the number of slots.
-    pub(crate) fn limit(&self) -> usize {
-        self.most
     }
 }
 
