@@ -197,6 +197,8 @@ pub(super) struct Queue {
     touched: Vec<Key>,
     /// The deadlines of the open jobs that are not ready.
     times: DenseSet<(Mono, Offset)>,
+    /// Whether a job was delivered again since the topic last decided what to scan.
+    pub(super) has_redelivered: bool,
     retries_next: bool,
     lone_next: bool,
     /// The permanently failed jobs for which the write to the dead-letter topic has not been

@@ -132,6 +132,7 @@ impl Queue {
         // On a job's first delivery, insert it as if it were waiting for redelivery, but mark it
         // `untried`. The code below can then treat first deliveries and redeliveries alike.
         let kind = self.ready.remove(offset);
+        self.has_redelivered |= kind != Some(Kind::New);
         if kind == Some(Kind::New) {
             self.leave_backlog(offset, key);
             let open = Open {

@@ -390,11 +390,12 @@ impl Topic {
         // Busy workers never wait. That must not hide another key of a fair queue, or new jobs behind
         // retries and behind the jobs of other partitions.
         let is_in_use = self.is_in_use();
-        let has_rivals =
-            is_in_use && (self.has_ready() || self.queues.values().any(Queue::has_retries));
+        let is_retrying = |queue: &Queue| queue.has_retries() || queue.has_redelivered;
+        let has_rivals = is_in_use && (self.has_ready() || self.queues.values().any(is_retrying));
 
         let mut peeks = Vec::new();
         for (partition, queue) in &mut self.queues {
+            queue.has_redelivered = false;
             let is_needed = has_takers
                 || (is_in_use && self.settings.fair)
                 || (has_rivals && (!queue.has_new() || queue.has_unknown_keys()));

@@ -41,6 +41,20 @@ fn retries_that_keep_all_workers_busy_do_not_hide_new_jobs() {
 }
 
 #[test]
+fn a_worker_that_gets_all_retries_at_once_also_gets_a_new_job() {
+    let mut shop = large_shop(&[None; 3]);
+    shop.set(r#"{"max_attempts": 0}"#);
+    for round in 0..10 {
+        if round == 5 {
+            shop.keys.push(None);
+        }
+        let taken = shop.take_any(10);
+        shop.fail(taken, "down", Some(0));
+    }
+    assert_eq!(shop.jobs(None, 100).len(), 4);
+}
+
+#[test]
 fn a_large_queue_survives_a_failure_after_any_part_of_its_snapshot() {
     let mut shop = large_shop(&vec![None; 4 * QUEUE_RANGES_MAX]);
     for round in 0..21 {
