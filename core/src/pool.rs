@@ -52,11 +52,13 @@ pub enum Pool {
     AdminChanges,
     /// The topics of the selector that is nearest to its limit, in percent of that limit.
     SelectedTopics,
+    /// The stored members and assignments of the largest consumer group, in bytes.
+    GroupSize,
 }
 
 impl Pool {
     /// All pools.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::Metadata,
         Self::Grants,
         Self::TransactionalIds,
@@ -74,6 +76,7 @@ impl Pool {
         Self::DeadLetterWriters,
         Self::AdminChanges,
         Self::SelectedTopics,
+        Self::GroupSize,
     ];
 
     /// The pools that degrade cluster health when full, because they refuse work until someone acts.
@@ -86,12 +89,13 @@ impl Pool {
     ];
 
     /// The further pools of which cluster health warns. The rest fill only briefly, or harmlessly.
-    pub const WATCHED: [Self; 5] = [
+    pub const WATCHED: [Self; 6] = [
         Self::RecordStreams,
         Self::IdempotencyKeys,
         Self::KafkaMembers,
         Self::FetchSessions,
         Self::SelectedTopics,
+        Self::GroupSize,
     ];
 
     /// Returns the pool's name in metrics.
@@ -114,6 +118,7 @@ impl Pool {
             Self::DeadLetterWriters => "dead_letter_writers",
             Self::AdminChanges => "admin_changes",
             Self::SelectedTopics => "selected_topics",
+            Self::GroupSize => "group_size",
         }
     }
 }

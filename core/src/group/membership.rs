@@ -113,6 +113,10 @@ impl Member {
 }
 
 impl Membership {
+    /// The size up to which members and topics are admitted. It is half of a log record, because the
+    /// current assignments can later grow as large as the target assignment.
+    pub(super) const ADMITTED_BYTES_MAX: usize = GROUP_RECORD_BYTES_MAX / 2;
+
     /// Returns whether the group has no members.
     pub(super) fn is_empty(&self) -> bool {
         self.topics.is_empty() && self.kafka.is_empty()
@@ -128,7 +132,7 @@ impl Membership {
     }
 
     /// Returns the size in bytes of the log record that stores this membership.
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         serde_json::to_vec(self).expect("plain data").len()
     }
 
@@ -399,10 +403,7 @@ impl Membership {
         sharing.members.insert(consumer.clone(), member);
         self.aim(topic);
         self.spread();
-        // Allow only half of the size limit here. The group's log record stores both the target
-        // assignment and the current assignments. The current assignments can later grow as large
-        // as the target.
-        if self.bytes() > GROUP_RECORD_BYTES_MAX / 2 {
+        if self.bytes() > Self::ADMITTED_BYTES_MAX {
             *self = before;
             if spread {
                 self.full_in_epoch = Some(self.epoch);

@@ -3,6 +3,7 @@
 use super::Groups;
 use crate::group::GroupRequest;
 use crate::group::kafka::{Operation, share};
+use crate::group::membership::Membership;
 use crate::group::transactions::IDS_MAX;
 use crate::ids::{GroupId, Reader};
 use crate::limits::{INBOX_MAX, WORK_SHARED_WEIGHT_MAX};
@@ -89,8 +90,11 @@ impl Groups {
     }
 
     /// Returns each of this coordinator's pools with its usage and its limit.
-    pub fn pools(&self) -> [(Pool, usize, usize); 3] {
+    pub fn pools(&self) -> [(Pool, usize, usize); 4] {
+        let sizes = self.members.groups.values().map(Membership::bytes);
+        let largest = sizes.max().unwrap_or_default();
         [
+            (Pool::GroupSize, largest, Membership::ADMITTED_BYTES_MAX),
             (Pool::TransactionalIds, self.transactions.count(), IDS_MAX),
             (Pool::WaitingWorkers, self.work.waiting_workers(), INBOX_MAX),
             (

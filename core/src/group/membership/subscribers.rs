@@ -198,6 +198,9 @@ impl Membership {
             .collect();
         let mut told = BTreeMap::new();
         let mut has_new_topic = anew;
+        // A topic that starts to match must not end a running member.
+        let may_omit = !anew && subscriber.subscription == heartbeat.subscription;
+        let mut is_full = false;
         if anew {
             self.begin_epoch(epochs);
         }
@@ -221,7 +224,10 @@ impl Membership {
                 self.leave((name, Some(topic)), None, epochs);
                 continue;
             }
-            has_new_topic |= member.is_none();
+            let is_new = member.is_none();
+            if is_new && is_full {
+                continue;
+            }
             // If the member no longer subscribes to this topic, `count` is `None`, and so is
             // `Held::owned`. The join below then only renews the session, and neither assigns nor
             // releases partitions.
@@ -241,7 +247,14 @@ impl Membership {
                 profile: Some(&profile),
                 spread: false,
             };
-            let given = self.join(now, &joining, epochs)?;
+            let given = match self.join(now, &joining, epochs) {
+                Err(GroupError::Full) if may_omit => {
+                    is_full = true;
+                    continue;
+                }
+                given => given?,
+            };
+            has_new_topic |= is_new;
             if count.is_some() && !given.is_empty() {
                 told.insert(topic, given);
             }

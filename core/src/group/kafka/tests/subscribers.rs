@@ -80,6 +80,24 @@ fn range_keeps_partition_numbers_together_and_other_assignors_balance_across_top
 }
 
 #[test]
+fn a_new_topic_that_does_not_fit_into_the_group_ends_no_member() {
+    let mut world = World::new();
+    let mut client = Client::new("a", RANGE, &[(1_000, 1)]);
+    settle(&mut world, std::slice::from_mut(&mut client));
+
+    let new = (0..100).map(|number| (topic(number), 1_000));
+    client.heartbeat.topics.extend(new);
+    client.beat(&mut world).unwrap();
+    assert!((1_000..100_000).contains(&client.assigned.len()));
+    assert_eq!(client.commit(&mut world, (topic(1_000), 0)), Ok(()));
+    let [(_, used, limit), ..] = world.groups.pools();
+    assert!(used > limit * 9 / 10, "health would not warn");
+
+    let mut late = Client::new("b", RANGE, &[(99, 1_000)]);
+    assert_eq!(late.beat(&mut world), Err(GroupError::Full));
+}
+
+#[test]
 fn a_member_that_keeps_a_revoked_partition_is_removed_after_its_rebalance_timeout() {
     let mut world = World::new();
     let [mut a, mut b] = ["a", "b"].map(|name| Client::new(name, UNIFORM, &[(1, 2)]));
