@@ -108,6 +108,7 @@ bench-jobs: setup ## Check work queues through the client libraries, beside Bull
 ##@ Releases
 
 upgrade-test: ## Upgrade three brokers from the last release under load (QUICK=1: without the ten-minute wait for the feature level, and the clients)
+	@released=$$(scripts/released.sh) && PUBSUB_RELEASED_PROGRAM=$$released scripts/test.sh process --ignored of_the_last_release
 	@scripts/upgrade-test.sh $(if $(QUICK),--quick)
 	$(if $(QUICK),,@scripts/clients.sh compatibility)
 

@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 const DIRECTORY: &str = env!("CARGO_MANIFEST_DIR");
+/// The options that run the named tests, and no others.
+const EXACTLY: [&str; 2] = ["--exact", "--include-ignored"];
 
 #[derive(clap::Args)]
 pub(crate) struct Tests {
@@ -43,9 +45,11 @@ impl Tests {
         let needs_real =
             |name: &String| obstacle().is_some() || prefixes.iter().any(|it| name.starts_with(it));
 
-        let ignored = self.list(&["--ignored"])?;
         let mut names = self.list(&[])?;
-        names.retain(|name| !ignored.contains(name));
+        if !self.filters.iter().any(|filter| filter == "--ignored") {
+            let ignored = self.list(&["--ignored"])?;
+            names.retain(|name| !ignored.contains(name));
+        }
         let (real, simulated): (Vec<_>, Vec<_>) = names.into_iter().partition(needs_real);
         match obstacle() {
             Some(reason) => println!("All tests use real processes, because {reason}."),
@@ -61,7 +65,7 @@ impl Tests {
             has_passed &= self.simulate(&simulated)?;
         }
         if self.only != Some(Backend::Simulated) && !real.is_empty() {
-            has_passed &= self.command().arg("--exact").args(real).status()?.success();
+            has_passed &= self.command().args(EXACTLY).args(real).status()?.success();
         }
         Ok(has_passed)
     }
@@ -76,7 +80,7 @@ impl Tests {
         let has_passed = AtomicBool::new(true);
         on_every_core(modules.into_iter(), |(module, tests)| {
             let mut command = self.command();
-            command.args(["--test-threads=1", "--exact"]).args(tests);
+            command.arg("--test-threads=1").args(EXACTLY).args(tests);
             command.env("RUST_LIB_BACKTRACE", "0");
 
             let started = Instant::now();

@@ -317,14 +317,17 @@ async fn groups_queues_delays_tenants_and_grants_continue_in_a_reinstalled_clust
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backups_of_both_format_versions_share_chunks_and_are_pruned_together() {
+async fn backups_of_all_format_versions_share_chunks_and_are_pruned_together() {
     let world = World::start().await;
     world.create(json!({"name": "orders"})).await;
     world.publish("orders", 1, "a").await;
     let (first, _) = world.back_up().await;
     let limit = json!({"topic": "orders", "rate_limit": 10});
     call(&world.cluster, "PATCH /groups/workers", limit).await;
-    let (second, _) = world.back_up().await;
+    world.back_up().await;
+    let fair = json!({"topic": "orders", "fair": true});
+    call(&world.cluster, "PATCH /groups/workers", fair).await;
+    let (last, _) = world.back_up().await;
 
     let mut versions = Vec::new();
     for name in world.objects("backups").await {
@@ -332,13 +335,19 @@ async fn backups_of_both_format_versions_share_chunks_and_are_pruned_together() 
         versions.push(document["version"].as_u64().unwrap());
     }
     versions.sort_unstable();
-    assert_eq!(versions, [3, 5]);
+    assert_eq!(versions, [3, 5, 7]);
 
     world.run("backups prune URL --keep 1ms").await;
-    assert_eq!(world.ids().await, [second]);
+    assert_eq!(world.ids().await, [last]);
     let chunks = world.objects("data").await;
     assert!(chunks.iter().any(|name| name.contains(&first)));
     world.assert_restores("orders", 1).await;
+
+    let cluster = single_broker().await;
+    let world = World { cluster, ..world };
+    world.run("restore URL").await;
+    let group = call(&world.cluster, "GET /groups/workers", Value::Null).await;
+    assert_eq!(group["work"][0]["fair"], true);
 }
 
 #[tokio::test(flavor = "multi_thread")]

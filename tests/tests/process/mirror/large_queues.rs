@@ -1,10 +1,16 @@
 //! A fair queue with more waiting jobs than one log record or one entry of a backup holds.
 
-use super::{await_field, call, clusters, create, done, get, one_broker, promote, start_worker};
-use pubsub_tests::cluster::Cluster;
+use super::{
+    await_field, call, clusters, create, done, get, one_broker, promote, start_worker, try_call,
+};
+use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::process::binary;
+use pubsub_tests::cluster::{Cluster, Settings};
 use pubsub_tests::http::items;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::os::unix::fs::symlink;
+use std::time::Duration;
 use tokio::process::Command;
 
 const KEYS: u64 = 21_000;
@@ -19,11 +25,35 @@ async fn publish_keys(cluster: &Cluster, keys: impl Iterator<Item = u64>) {
     }
 }
 
-async fn take(cluster: &Cluster) -> Vec<Value> {
-    let take = json!({"topic": "jobs", "group_id": "workers", "max_records": 1_000});
-    let taken = call(cluster, "POST /take", take).await;
-    let jobs = items(&taken["records"]).iter();
-    jobs.map(|job| job["receipt"].clone()).collect()
+async fn take(cluster: &Cluster, count: u64) -> Vec<Value> {
+    let take = json!({"topic": "jobs", "group_id": "workers", "max_records": count.min(1_000)});
+    items(&call(cluster, "POST /take", take).await["records"]).to_vec()
+}
+
+fn receipts(jobs: &[Value]) -> Vec<&Value> {
+    jobs.iter().map(|job| &job["receipt"]).collect()
+}
+
+async fn finish(cluster: &Cluster, jobs: &[Value]) {
+    let ack = json!({"topic": "jobs", "group_id": "workers", "done": receipts(jobs)});
+    call(cluster, "POST /ack", ack).await;
+}
+
+async fn postpone(cluster: &Cluster, jobs: &[Value]) {
+    let ack = json!({
+        "topic": "jobs", "group_id": "workers", "retry": receipts(jobs), "reason": "down",
+        "delay_ms": 3_600_000,
+    });
+    call(cluster, "POST /ack", ack).await;
+}
+
+async fn fail(cluster: &Cluster, mut count: u64) {
+    while count > 0 {
+        let jobs = take(cluster, count).await;
+        assert!(!jobs.is_empty(), "{count} jobs are missing");
+        count -= jobs.len() as u64;
+        postpone(cluster, &jobs).await;
+    }
 }
 
 /// Checks that every key still waits behind its failed job, and that only a new key runs.
@@ -40,10 +70,9 @@ async fn check(cluster: &Cluster, new_key: u64) {
     );
 
     publish_keys(cluster, new_key..=new_key).await;
-    let done = take(cluster).await;
-    assert_eq!(done.len(), 1);
-    let ack = json!({"topic": "jobs", "group_id": "workers", "done": done});
-    call(cluster, "POST /ack", ack).await;
+    let jobs = take(cluster, KEYS).await;
+    assert_eq!(jobs.len(), 1);
+    finish(cluster, &jobs).await;
 }
 
 async fn pubsub(cluster: &Cluster, arguments: &[&str]) -> Value {
@@ -63,16 +92,7 @@ async fn waiting_jobs_survive_a_kill_a_promotion_and_a_restore() {
     publish_keys(&source, (0..KEYS).chain(0..KEYS)).await;
 
     // Nothing but the size of the queue has asked for its feature level so far.
-    let mut failed = 0;
-    while failed < KEYS {
-        let retry = take(&source).await;
-        failed += retry.len() as u64;
-        let ack = json!({
-            "topic": "jobs", "group_id": "workers", "retry": retry, "reason": "down",
-            "delay_ms": 3_600_000,
-        });
-        call(&source, "POST /ack", ack).await;
-    }
+    fail(&source, KEYS).await;
     let settings = json!({"topic": "jobs", "fair": true, "max_attempts": 0});
     call(&source, "PATCH /groups/workers", settings).await;
     source.kill9(1);
@@ -106,4 +126,68 @@ async fn waiting_jobs_survive_a_kill_a_promotion_and_a_restore() {
     let restored = Cluster::ready(one_broker()).await;
     pubsub(&restored, &["restore", path, "-q"]).await;
     check(&restored, KEYS + 2).await;
+}
+
+async fn kill_and_start(cluster: &Cluster, broker: u32) {
+    cluster.kill9(broker);
+    cluster.start_broker(broker);
+    cluster.wait_ready().await;
+    await_field(cluster, "/healthz/cluster", "/status", json!("ok")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the program of the last release: make upgrade-test"]
+async fn a_full_queue_of_the_last_release_grows_and_becomes_fair_after_a_rolling_upgrade() {
+    let dir = tempfile::TempDir::new().unwrap();
+    let program = dir.path().join("pubsub");
+    symlink(std::env::var("PUBSUB_RELEASED_PROGRAM").unwrap(), &program).unwrap();
+    let cluster = Cluster::ready(Settings {
+        program: Some(program.clone()),
+        ..Settings::default()
+    })
+    .await;
+    create(&cluster, json!({"name": "jobs", "partitions": 1})).await;
+    let settings = json!({"topic": "jobs", "ack_wait_ms": 3_600_000});
+    call(&cluster, "PATCH /groups/workers", settings).await;
+    publish_keys(&cluster, (0..KEYS).chain(0..KEYS)).await;
+    let in_flight = take(&cluster, 1).await;
+    fail(&cluster, 6_999).await;
+
+    std::fs::remove_file(&program).unwrap();
+    symlink(binary("pubsub"), &program).unwrap();
+    for broker in [3, 2, 1] {
+        fail(&cluster, 1_000).await;
+        kill_and_start(&cluster, broker).await;
+    }
+
+    let settings = json!({"topic": "jobs", "fair": true, "max_attempts": 0});
+    eventually(
+        "the feature level rises",
+        Duration::from_secs(700),
+        async || try_call(&cluster, "PATCH /groups/workers", settings.clone()).await,
+    )
+    .await;
+    fail(&cluster, KEYS - 10_000).await;
+    postpone(&cluster, &in_flight).await;
+    for broker in cluster.ids() {
+        kill_and_start(&cluster, broker).await;
+    }
+    check(&cluster, KEYS).await;
+
+    call(
+        &cluster,
+        "POST /groups/workers/retry",
+        json!({"topic": "jobs"}),
+    )
+    .await;
+    let mut unfinished = BTreeSet::from_iter(0..2 * KEYS);
+    while !unfinished.is_empty() {
+        let jobs = take(&cluster, KEYS).await;
+        assert!(!jobs.is_empty(), "{} jobs are lost", unfinished.len());
+        let offsets = || jobs.iter().map(|job| job["offset"].as_u64().unwrap());
+        let mut predecessors = offsets().filter_map(|offset| offset.checked_sub(KEYS));
+        assert_eq!(predecessors.find(|it| unfinished.contains(it)), None);
+        assert!(offsets().all(|offset| unfinished.remove(&offset)));
+        finish(&cluster, &jobs).await;
+    }
 }
