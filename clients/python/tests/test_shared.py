@@ -101,3 +101,26 @@ def test_a_deleted_topic_does_not_cost_another_topic_its_results(cluster, client
     with pytest.raises(TopicNotFound):
         seen.run(main)
     assert list(client.admin.jobs(group_of(topic), topic)) == []
+
+
+def test_a_worker_on_a_pattern_outlives_the_topic_of_its_job(cluster, client, topic):
+    deleted = f"{topic}-gone"
+    client.admin.create_topic(deleted)
+    client.producer(deleted).publish("first")
+
+    async def main():
+        continued = asyncio.get_running_loop().create_future()
+
+        async def handle(record):
+            if record.topic == topic:
+                return continued.set_result(record.value)
+            client.admin.delete_topic(deleted)
+            client.producer(topic).publish("second")
+
+        worker = asyncio.ensure_future(seen.client.work(f"{topic}*", group_of(topic), handle, wait=0.2))
+        (first,), _ = await asyncio.wait([worker, continued], return_when=asyncio.FIRST_COMPLETED)
+        worker.cancel()
+        assert first.result() == "second"
+
+    seen = Observed(cluster)
+    seen.run(main)

@@ -239,12 +239,16 @@ class Work:
             raise expired[0]
 
     def report(self, said: Verdict, deadline: Optional[float] = None) -> Steps[None]:
-        """As `ack`, but only log expired receipts."""
+        """As `ack`, but only log expired receipts, and the loss of one of a selector's topics."""
         for work, part in self._split(said):
             try:
                 yield from work._ack(part, None, deadline)
             except ReceiptExpired as error:
                 work.tell_expired(error.receipts)
+            except Refused as error:
+                if not self._is_selector or error.code not in ("TOPIC_NOT_FOUND", "FORBIDDEN"):
+                    raise
+                work.log_repeated("lost", f"could not report the result of a record: {error}")
 
     def _split(self, said: Verdict) -> list[tuple["Work", Verdict]]:
         if not self._is_selector:
