@@ -15,17 +15,16 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from brokers import HOST, call, peak_mib, single_broker, statistic, wait_until
+from brokers import call, peak_mib, single_broker, statistic, wait_until
 from pubsub_client import Client
-from servers import PORT
+from servers import PORT, ROUNDS, URL
 
-URL = f"http://{HOST}:{PORT}"
 JOBS = int(os.environ.get("JOBS", "1000000"))
-ROUNDS = int(os.environ.get("ROUNDS", "3"))
 BATCH_RECORDS = 1_000
 CONCURRENCY = 64
 HOUR_MS = 3_600_000
 DEADLINE_SECONDS = 120
+FAILING_SECONDS_MAX = 600
 GROWTH_MIB_MAX = 150
 
 
@@ -93,8 +92,9 @@ def measure(case: Case, data: Path) -> tuple[float, float, float]:
     with single_broker(PORT, data) as pid, Client(URL) as client:
         fill(case)
         before_mib = statistic(pid, "status", "VmRSS") / 1_024
+        deadline = time.monotonic() + FAILING_SECONDS_MAX
         while case.retry_ms is not None and waiting_jobs() < (case.keys or case.jobs):
-            if not work(client, case, BATCH_RECORDS):
+            if not work(client, case, BATCH_RECORDS) or time.monotonic() > deadline:
                 sys.exit(f"{case.name}: the queue stops at {waiting_jobs()} waiting jobs")
         delay = delay_of_new_job(client, case, "first")
         growth_mib = peak_mib(pid) - before_mib

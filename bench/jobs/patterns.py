@@ -10,11 +10,10 @@ import time
 from pathlib import Path
 from statistics import median
 
-from brokers import HOST, PROGRAM, call, cpu_seconds, single_broker, wait_until
+from brokers import PROGRAM, call, cpu_seconds, single_broker, wait_until
 from pubsub_client import Client
-from servers import PORT
+from servers import PORT, ROUNDS, URL
 
-ROUNDS = int(os.environ.get("ROUNDS", "3"))
 #: Long enough to include the periodic work for idle topics.
 SECONDS = 10
 RATIO_MAX = 2
@@ -33,7 +32,7 @@ def run_job(client: Client) -> float:
 def measure(program: str, topics: int) -> tuple[float, float]:
     """Return the mean duration of a take, and the broker's CPU time per job."""
     body = json.dumps({"topics": [{"name": f"jobs.{number}", "rf": 1} for number in range(topics)]}).encode()
-    with tempfile.TemporaryDirectory() as data, single_broker(PORT, Path(data), program) as pid, Client(f"http://{HOST}:{PORT}") as client:
+    with tempfile.TemporaryDirectory() as data, single_broker(PORT, Path(data), program) as pid, Client(URL) as client:
         wait_until(lambda: all("done" in result for result in json.loads(call(PORT, "POST", "/admin/topics:batch", body))["results"]))
         client.take("jobs.*", "workers", wait=3)
 

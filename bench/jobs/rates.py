@@ -18,7 +18,6 @@ import servers
 from brokers import PROGRAM, cpu_seconds
 
 HERE = Path(__file__).resolve().parent
-ROUNDS = int(os.environ.get("ROUNDS", "3"))
 SECONDS = os.environ.get("SECONDS_EACH", "5")
 DEADLINE_SECONDS = 300
 LOADS: dict[str, list[object]] = {"JavaScript": ["node", HERE / "load.mjs"], "Python": [sys.executable, HERE / "load.py"]}
@@ -76,7 +75,7 @@ def main() -> int:
     setups = [nats, three, one, bullmq, python]
     if released := os.environ.get("PUBSUB_RELEASED_PROGRAM"):
         setups += setups_of("Last release", released, Path(os.environ["JOBS_CACHE"]) / "clients")
-    rounds = [{setup: measure(setup) for setup in setups} for _ in range(ROUNDS)]
+    rounds = [{setup: measure(setup) for setup in setups} for _ in range(servers.ROUNDS)]
 
     misses = []
     for phase, cpu_ratio_max in CPU_RATIOS_MAX.items():

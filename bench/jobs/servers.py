@@ -14,6 +14,8 @@ from urllib.parse import urlsplit
 from brokers import HOST, call, wait_until
 
 PORT = int(os.environ.get("PORT_BASE", "28400"))
+URL = f"http://{HOST}:{PORT}"
+ROUNDS = int(os.environ.get("ROUNDS", "3"))
 
 
 @dataclass(frozen=True)
