@@ -235,7 +235,9 @@ impl Run<'_> {
                         ) =>
                 {
                     let topic = &source.config.topic;
-                    tracing::warn!(%topic, %error, "could not report the outcome of a record");
+                    self.warn(&format!(
+                        "could not report the outcome of a record of {topic}: {error}"
+                    ));
                     Ok(())
                 }
                 _ => Err(error),
@@ -312,12 +314,16 @@ impl Run<'_> {
         }
 
         for warning in warnings.iter().filter(|new| !logged.contains(new)) {
-            match self.worker.warning_notice {
-                Some(notice) => notice(warning),
-                None => tracing::warn!(group = %self.worker.config.group, "{warning}"),
-            }
+            self.warn(warning);
         }
         *logged = warnings;
+    }
+
+    fn warn(&self, warning: &str) {
+        match self.worker.warning_notice {
+            Some(notice) => notice(warning),
+            None => tracing::warn!(group = %self.worker.config.group, "{warning}"),
+        }
     }
 
     /// Returns `true` at most once per `BLOCKED_INTERVAL`.
