@@ -196,6 +196,25 @@ def test_a_stream_reconnects_as_a_member_and_commits_nothing_of_a_deleted_topic_
     assert [(commit["topic_id"], commit["offset"]) for commit in commits] == [("new", 0)]
 
 
+@pytest.mark.parametrize("kind", ["consumer", "stream"])
+def test_an_automatic_commit_to_a_topic_whose_grant_was_revoked_is_only_logged(kind, caplog, monkeypatch):
+    monkeypatch.setattr("pubsub_client.stream._COMMIT_EVERY", -1)
+
+    def respond(request):
+        if request.url.path == "/commit":
+            return httpx.Response(403, json={"code": "FORBIDDEN", "detail": "revoked"})
+        if request.url.path == "/stream":
+            return httpx.Response(200, text="".join(map(record_event, range(3))))
+        records = [{"topic": "t", "partition": 0, "offset": offset, "ts_ms": 0} for offset in range(2)]
+        partitions = [{"partition": 0, "next_offset": 2, "committed": -1, "lag": 0}]
+        topics = [{"topic": "t", "topic_id": "id", "member_epoch": 1, "partitions": partitions}]
+        return httpx.Response(200, json={"records": records, "topics": topics, "position": "1", "member_epoch": 1, "session_timeout_ms": 10_000})
+
+    reader = getattr(mocked(respond), kind)("t*", consumer="c")
+    assert len(list(itertools.islice(reader, 3))) == 3
+    assert "revoked" in caplog.text
+
+
 UNKNOWN_FIELD = {"code": "VALIDATION_FAILED", "detail": [{"type": "extra_forbidden", "loc": ["query", "topics"], "msg": "unknown"}]}
 NO_ROUTE = {"code": "ROUTE_NOT_FOUND"}
 NO_TOPIC = {"code": "TOPIC_NOT_FOUND", "detail": 'Topic not found: there is no topic "t*"'}

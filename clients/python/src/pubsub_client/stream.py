@@ -219,9 +219,15 @@ class StreamCore:
                 with self._member.acting():
                     yield from self._commit_to(at, offset)
             except Refused as error:
-                if isinstance(error, TakenOver) or error.code not in ("MEMBER_FENCED", "OFFSET_OUT_OF_RANGE"):
+                # A pattern stops matching a topic whose grant is revoked.
+                is_revoked = self._is_selector and error.code == "FORBIDDEN"
+                if is_revoked:
+                    self._finished.pop(at, None)
+                    self._handed.pop(at, None)
+                elif isinstance(error, TakenOver) or error.code not in ("MEMBER_FENCED", "OFFSET_OUT_OF_RANGE"):
                     raise
-                _LOG.info("could not commit partition %s of %s up to offset %s: %s", at[1], at[0], offset, error)
+                level = logging.WARNING if is_revoked else logging.INFO
+                _LOG.log(level, "could not commit partition %s of %s up to offset %s: %s", at[1], at[0], offset, error)
         self._committed_at = time.monotonic()
 
     def commit(self, record: Optional[Record]) -> Steps[None]:

@@ -239,7 +239,14 @@ class TopicsCore:
         """Commit the finished records. A fenced commit is repeated if the next poll gets the partition back."""
         if self._settings.auto_commit:
             owned = {(name, partition) for name, partitions in self.assignment().items() for partition in partitions}
-            yield from self._commit_each({at: offset for at, offset in self._finished.items() if at in owned})
+            for at, offset in [(at, offset) for at, offset in self._finished.items() if at in owned]:
+                try:
+                    yield from self._commit_each({at: offset})
+                except Refused as error:
+                    # A pattern stops matching a topic whose grant is revoked.
+                    if error.code != "FORBIDDEN":
+                        raise
+                    _LOG.warning("could not commit partition %s of %s up to offset %s: %s", at[1], at[0], offset, error)
         self._committed_at = time.monotonic()
 
     def _commit_each(self, due: Mapping[_Partition, int]) -> Steps[dict[_Partition, MemberFenced]]:
