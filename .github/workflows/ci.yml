@@ -14,6 +14,10 @@ jobs:
     # The runner has rustup, Docker, kind, kubectl, helm, Go, Node, Python and Chrome.
     runs-on: ubuntu-24.04
     timeout-minutes: 150
+    strategy:
+      fail-fast: false
+      matrix:
+        command: [.ci/run, tests/kind/prepare.sh && make operator]
     env:
       PUBSUB_NODE_IMAGE: kindest/node:v1.34.0
       PUBSUB_KIND_HERMETIC: "0"
@@ -39,7 +43,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - run: .ci/run
+      - run: ${{ matrix.command }}
       - uses: actions/upload-artifact@v4
         if: failure()
         with:

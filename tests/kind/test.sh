@@ -14,6 +14,7 @@ logs=${PUBSUB_KIND_LOGS:-$root/target/kind-logs}
 quick=0
 name=${1:-}
 tests=("$@")
+operator_tests=(--include-ignored)
 # All packages, or most crates would be compiled once more.
 kubernetes_tests=(--workspace --features pubsub-tests/kubernetes)
 # A run that hangs must end while there is still time to save logs.
@@ -22,6 +23,7 @@ if [ "${1:-}" = --quick ]; then
     quick=1
     name=${2:-}
     tests=(--skip long:: "${@:2}")
+    operator_tests+=(--skip many:: --skip restore:: --skip revisions:: --skip rollouts:: --skip scaling::)
     suite_seconds_max=1500
     export PROFILE=${PROFILE:-dev}
 fi
@@ -46,7 +48,7 @@ build_tests() {
 
 # Against a Kubernetes API that has no nodes.
 chart_and_operator() {
-    cd "$root" && cargo test --no-fail-fast "${kubernetes_tests[@]}" --test chart --test operator -- --include-ignored
+    cd "$root" && cargo test --no-fail-fast "${kubernetes_tests[@]}" --test chart --test operator -- "${operator_tests[@]}"
 }
 
 tested=0
