@@ -152,8 +152,6 @@ describe('without OpenTelemetry', () => {
     await client.ack(topic, topic, { dead: await take(topic, 2), reason: 'no address' });
     await eventually('dead letters', async () => (await all(admin.deadLetters(topic, topic))).length === 2);
     const [letter] = await all(admin.deadLetters(topic, topic));
-    assert.deepEqual((await all(admin.deadLetters(topic, topic, { reason: letter.reason.slice(1) })))[0], letter);
-    assert.deepEqual(await all(admin.deadLetters(topic, topic, { reason: 'absent' })), []);
     assert.deepEqual([letter.topic, letter.reason, letter.attempts, letter.redriven], [`${topic}.dead`, 'no address', 1, false]);
     assert.equal((await admin.redrive(topic, topic, [letter])).redriven, 1);
     assert.equal((await admin.redrive(topic, topic, [letter])).already_redriven, 1);

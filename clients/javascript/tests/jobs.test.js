@@ -116,9 +116,11 @@ test('a discarded dead letter is redriven only if it is selected', options, asyn
     for await (const letter of admin.deadLetters(topic, topic, filter)) found.push(letter);
     return found;
   };
-  await client.ack(topic, topic, { dead: await take(topic, 2) });
+  await client.ack(topic, topic, { dead: await take(topic, 2), reason: 'no address' });
   await eventually('dead letters', async () => (await list()).length === 2);
   const [first, second] = await list();
+  assert.deepEqual(await list({ reason: 'address' }), [first, second]);
+  assert.deepEqual(await list({ reason: 'absent' }), []);
 
   await assert.rejects(admin.discardDeadLetters(topic, topic), TypeError);
   assert.equal((await admin.discardDeadLetters(topic, topic, [first])).discarded, 1);
