@@ -82,8 +82,15 @@ pub(crate) fn deletion_ms() -> Option<i64> {
     Some(clock.read(wall_ms(), steady_ms())).filter(|_| clock.may_delete())
 }
 
+/// Lets another broker's [`trusted_ms`] show whether this process started with a wrong wall clock.
+pub(crate) fn compare_with_peer(peer_ms: i64) {
+    let mut clock = CLOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    clock.compare(wall_ms(), steady_ms(), peer_ms);
+}
+
 /// Computes the trusted time, which is the monotonic (steady) clock plus an offset that follows the
-/// wall clock. A wall clock that is wrong at startup is detected only with a [`saved`] time.
+/// wall clock. A wall clock that is wrong at startup is detected only with a [`saved`] time, or
+/// with that of a peer.
 struct Clock {
     offset_at_start: i64,
     offset: i64,
@@ -91,6 +98,8 @@ struct Clock {
     /// wall clock's new offset from the monotonic clock. The second value is the monotonic time at
     /// which that offset was first seen.
     step: Option<(i64, i64)>,
+    /// Whether a peer has had the same time. Until then, a step may well be a correction.
+    is_confirmed: bool,
 }
 
 impl Clock {
@@ -100,6 +109,17 @@ impl Clock {
             offset_at_start: offset,
             offset,
             step: None,
+            is_confirmed: false,
+        }
+    }
+
+    fn compare(&mut self, wall: i64, steady: i64, peer_ms: i64) {
+        let agrees = |ms: i64| ms.abs_diff(peer_ms) <= STEP_MS_MAX;
+        self.is_confirmed |= agrees(self.read(wall, steady));
+        if !self.is_confirmed && agrees(wall) {
+            tracing::info!("the wall clock was wrong at startup: timestamps follow its correction");
+            *self = Self::new(wall, steady);
+            self.is_confirmed = true;
         }
     }
 
@@ -162,6 +182,23 @@ mod tests {
     /// `error` milliseconds. Returns the difference between the result and the true time.
     fn error_of(clock: &mut Clock, passed: i64, error: i64) -> i64 {
         clock.read(START + passed + error, HOUR + passed) - START - passed
+    }
+
+    #[test]
+    fn a_peer_confirms_the_correction_of_a_wrong_start_but_no_later_jump() {
+        for error in [-2 * HOUR, 2 * HOUR] {
+            let mut clock = Clock::new(START + error, HOUR);
+            clock.compare(START + error, HOUR, START);
+            assert_eq!(error_of(&mut clock, 500, 0), error);
+
+            clock.compare(START + 1_000, HOUR + 1_000, START + 990);
+            assert_eq!(error_of(&mut clock, 1_000, 0), 0);
+            assert!(clock.may_delete());
+
+            let jumped = START + 2_000 + error;
+            clock.compare(jumped, HOUR + 2_000, jumped);
+            assert_eq!(error_of(&mut clock, 2_000, error), 0);
+        }
     }
 
     #[test]

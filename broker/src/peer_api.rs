@@ -263,6 +263,9 @@ async fn messages(State(peers): State<Peers>, body: Bytes) -> Result<StatusCode,
 async fn notices(State(peers): State<Peers>, body: Bytes) -> Result<StatusCode, Refusal> {
     let envelope = parse(body, Envelope::from_json).await?;
     check_recipient(&peers, envelope.to, envelope.cluster_id)?;
+    if let Some(time_ms) = envelope.time_ms {
+        crate::clock::compare_with_peer(time_ms);
+    }
     for notice in envelope.notices {
         peers
             .service

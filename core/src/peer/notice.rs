@@ -20,6 +20,8 @@ pub struct Envelope {
     pub to: BrokerId,
     /// The notices, in the order in which they were sent.
     pub notices: Vec<Notice>,
+    /// The time with which the sender would stamp a record. Brokers before 0.5.0 omit and ignore it.
+    pub time_ms: Option<i64>,
 }
 
 impl Envelope {

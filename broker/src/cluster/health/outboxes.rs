@@ -83,6 +83,7 @@ impl Sender {
                 from: self.me,
                 to,
                 notices,
+                time_ms: Some(crate::clock::trusted_ms()),
             };
             let mut body = envelope.to_json();
             let is_padded = unpadded == UNPADDED_REQUESTS;
