@@ -53,6 +53,7 @@ mod schedule;
 mod schema;
 mod scrub;
 mod seal;
+mod search;
 mod segment;
 mod shared;
 mod startup;
@@ -78,6 +79,7 @@ pub(crate) use reader::Form;
 pub(crate) use repair::{Copies, CorruptBatch};
 pub(crate) use retention::{Expired, Kept, SLACK_FRACTION};
 pub use seal::{InvalidKey, StorageKey};
+pub(crate) use search::{SEARCH_TIME_MAX, Search};
 
 use job::Job;
 use key_index::KeyIndex;
@@ -170,6 +172,7 @@ pub struct Store {
     shared: Arc<Shared>,
     space: Arc<Space>,
     key_index: Arc<KeyIndex>,
+    searches: Arc<search::Searches>,
 }
 
 impl std::fmt::Debug for Store {

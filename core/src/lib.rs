@@ -34,6 +34,7 @@ pub mod recovery;
 pub mod repair;
 pub mod retention;
 pub mod rules;
+pub mod search;
 pub mod tail;
 pub mod tenancy;
 

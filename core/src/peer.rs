@@ -13,6 +13,7 @@ use crate::isolation::{Aborted, Isolation};
 use crate::mirror::Inherited;
 use crate::mirror::wire::ModeChange;
 use crate::partition::ReplicaView;
+use crate::search::Keys;
 use crate::wire::admin::{TopicCreation, TopicPatch};
 use crate::wire::error::Problem;
 use crate::wire::tenants::Tenant;
@@ -49,6 +50,10 @@ pub struct Fetch {
     /// the broker that the reader is connected to, so it is not sent to others.
     #[serde(skip)]
     pub waits_at_follower: bool,
+    /// If set, the replica may replace the records of other keys with a
+    /// [placeholder](crate::search::placeholder). Brokers before 0.5.0 ignore this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keys: Option<Box<Keys>>,
 }
 
 impl Fetch {
@@ -101,6 +106,9 @@ pub struct PageHead {
     /// The aborted transactions in the returned batches, for [`Isolation::ReadCommitted`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub aborted: Vec<Aborted>,
+    /// The bytes that were read but left out because of [`Fetch::keys`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub omitted_bytes: Option<usize>,
 }
 
 /// The state of the replica that served an export.

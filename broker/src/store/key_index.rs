@@ -19,6 +19,7 @@ use pubsub_core::limits::KEY_INDEX_UNSAVED_MAX;
 use pubsub_core::lookup::{Entry, Progress};
 use pubsub_core::partition::ReplicaView;
 use pubsub_core::record::Batch;
+use pubsub_core::search::KeyHasher;
 use sha2::Sha256;
 use std::collections::{BTreeMap, HashMap};
 use tokio::sync::Mutex;
@@ -279,6 +280,11 @@ impl KeyIndex {
             None
         };
         Ok(unsaved.max(saved))
+    }
+
+    /// Returns the hasher with which searches select a topic's batches.
+    pub(super) fn short_hasher(&self, topic: TopicId) -> KeyHasher {
+        KeyHasher::new(&hash(&self.hasher, &[b"search", topic.0.as_bytes()]))
     }
 
     /// Hashes a record's key together with its topic id, so that the file does not show which

@@ -137,7 +137,7 @@ impl Store {
     /// Returns the log's id and the store's truncation counter. If existing offsets are reused for
     /// different records, at least one of the two values changes. Returns `None` while a truncation
     /// is in progress.
-    fn history(&self, partition: TopicPartition) -> Option<(i64, u64)> {
+    pub(super) fn history(&self, partition: TopicPartition) -> Option<(i64, u64)> {
         let truncations = self.shared.truncations.load(Ordering::SeqCst);
         Some((self.shared.part(partition)?.id, truncations))
             .filter(|_| truncations.is_multiple_of(2))

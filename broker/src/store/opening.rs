@@ -103,6 +103,7 @@ fn open_locked(
         shared,
         space,
         key_index,
+        searches: Arc::default(),
     };
     store.measure_quarantine();
     Ok(Opened {

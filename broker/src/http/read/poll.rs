@@ -337,6 +337,7 @@ mod tests {
             last_stable: 98,
             high_watermark: 98,
             aborted: vec![],
+            omitted_bytes: None,
             log_end: 99,
             leader_epoch,
             replica: BrokerId(1),

@@ -22,6 +22,7 @@ use crate::service::read::page::{Indexed, Page};
 use crate::service::router::reply::WithBatches;
 use crate::service::topics::Topic;
 use pubsub_core::control::image::{Image, PartitionEntry};
+use pubsub_core::filter::Filter;
 use pubsub_core::group::Reader;
 use pubsub_core::ids::{
     BrokerId, ConsumerId, GroupId, LeaderEpoch, Offset, TopicId, TopicName, TopicPartition,
@@ -151,6 +152,8 @@ pub(crate) struct Reading<'a> {
     /// How long to keep retrying if no replica can serve the read. This is independent of how long
     /// the reader waits for new records, and may extend past that deadline.
     pub(crate) retry_for: Duration,
+    /// A filter with keys, which the caller applies to every record. See [`Fetch::keys`].
+    pub(crate) keys: Option<&'a Filter>,
 }
 
 impl<'a> Reading<'a> {
@@ -187,6 +190,15 @@ impl<'a> Reading<'a> {
             bytes_max: 1,
             whole_batches: true,
             retry_for: Duration::ZERO,
+            keys: None,
+        }
+    }
+
+    /// Lets replicas leave out the records whose keys `filter` rejects. The caller must apply it.
+    pub(in crate::service) fn filtered_by(self, filter: &'a Filter) -> Self {
+        Self {
+            keys: filter.restricts_keys().then_some(filter),
+            ..self
         }
     }
 
@@ -318,6 +330,7 @@ pub(in crate::service) async fn await_stable(
         exact: true,
         isolation: Isolation::ReadCommitted,
         waits_at_follower: false,
+        keys: None,
     };
     fetch_at(service, leader, fetch, Patience::default()).await;
 }

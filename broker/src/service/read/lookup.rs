@@ -6,7 +6,7 @@
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::error::{ServiceError, ServiceResult, internal, unavailable, unreadable};
+use crate::service::error::{ServiceError, ServiceResult, unavailable, unreadable};
 use crate::service::limits::memory::Lease;
 use crate::service::read::fetch::reserve_read;
 use crate::service::router::Operation;
@@ -22,7 +22,8 @@ use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
 use pubsub_core::lookup::{Located, check_key};
 use pubsub_core::peer::request::{LookUp, ReadRecord};
 use pubsub_core::quota::Rate;
-use pubsub_core::record::{Batch, BatchBuilder, FRAME_BYTES, HEADER_BYTES};
+use pubsub_core::record::{Batch, FRAME_BYTES, HEADER_BYTES};
+use pubsub_core::search::batch_of;
 use pubsub_core::wire::error::ProblemCode;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -241,11 +242,9 @@ impl Operation for ReadRecord {
         if batch.count() == 1 {
             return Ok(WithBatches((), vec![batch.clone()]));
         }
-        let mut alone = BatchBuilder::new();
-        alone.push(record.key, record.headers, record.kind, record.value);
-        alone
-            .build(offset, batch.leader_epoch(), record.timestamp_ms)
-            .map(|batch| WithBatches((), vec![batch]))
-            .map_err(|error| internal("copy a record", &error))
+        Ok(WithBatches(
+            (),
+            vec![batch_of(&record, batch.leader_epoch())],
+        ))
     }
 }

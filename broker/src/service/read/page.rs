@@ -58,6 +58,8 @@ pub(crate) struct Page {
     pub(crate) leader_epoch: LeaderEpoch,
     /// The broker that served the page.
     pub(crate) replica: BrokerId,
+    /// See [`PageHead::omitted_bytes`].
+    pub(crate) omitted_bytes: Option<usize>,
 }
 
 impl Page {
@@ -90,6 +92,7 @@ impl Page {
             log_end,
             leader_epoch,
             replica,
+            omitted_bytes: head.omitted_bytes,
         }
     }
 
@@ -114,6 +117,7 @@ impl Page {
             readable_end: if_lower(self.readable_end),
             last_stable: if_lower(self.last_stable),
             aborted: self.aborted.clone(),
+            omitted_bytes: self.omitted_bytes,
         }
     }
 

@@ -64,10 +64,15 @@ impl Reading<'_> {
         filter: &Filter,
         until: Instant,
     ) -> ServiceResult<Filled> {
-        let mut reading = Self {
+        let mut reading = Reading {
             bytes_max: STEP_BYTES_MAX,
-            ..*self
+            ..self.filtered_by(filter)
         };
+        if reading.keys.is_some() {
+            // Each partition can add a placeholder.
+            let partitions = u32::try_from(cursors.len()).unwrap_or(u32::MAX);
+            reading.records_max = reading.records_max.saturating_add(partitions);
+        }
         let mut filled = reading.pages(cursors.clone(), until).await?;
         let mut backlog_bytes = 0;
         let mut backlog_since = None;
@@ -132,7 +137,7 @@ impl Reading<'_> {
             }
 
             let (_, bytes) = page.size();
-            step.scanned_bytes += bytes.max(1);
+            step.scanned_bytes += bytes.max(1) + page.omitted_bytes.unwrap_or(0);
             if let Some(topic) = self.topics.iter().find(|topic| topic.id == cursor.at.topic) {
                 self.service
                     .quotas

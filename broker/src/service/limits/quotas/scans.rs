@@ -4,6 +4,7 @@
 use super::Quotas;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
+use pubsub_core::quota::Rate;
 use pubsub_core::wire::error::ProblemCode;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,6 +15,9 @@ use tokio::time::Instant;
 const BYTES_PER_SECOND: u32 = 4 << 20;
 /// The time to refill an empty allowance, which therefore holds 64 MiB.
 const BURST: Duration = Duration::from_secs(16);
+/// This many bytes of other keys count as one. An end user must be able to pass over them faster
+/// than they are published, or it would never catch up.
+const OMITTED_BYTES_DIVISOR: usize = 32;
 /// The longest wait. Concurrent reads are charged afterwards, so they can overdraw the allowance.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The maximum number of end users whose usage is remembered.
@@ -57,6 +61,14 @@ impl Quotas {
         if let Some(user) = cx.principal.end_user() {
             self.scans.charge(Instant::now(), user.name(), bytes);
         }
+    }
+
+    /// Counts the bytes of other keys that a search has read for the caller.
+    pub(in crate::service) fn charge_omitted(&self, cx: &Context, topic: &str, bytes: usize) {
+        self.charge_scan(cx, bytes / OMITTED_BYTES_DIVISOR);
+        self.with_payer(cx, |accounts, payer| {
+            accounts.charge(payer, topic, Rate::Read, bytes);
+        });
     }
 
     /// If the caller is an end user that has used up its allowance, waits until it may read again.

@@ -50,7 +50,7 @@ impl Reading<'_> {
             }
         };
 
-        if is_counted && self.whole_batches {
+        if is_counted {
             self.charge(&filled);
         }
         filled
@@ -72,16 +72,20 @@ impl Reading<'_> {
         Filled::default().with(slots)
     }
 
-    /// Charges the batches of a response to the read quota.
+    /// Charges whole batches, and the records that replicas left out, to the read quota.
     fn charge(&self, filled: &Filled) {
         for (cursor, page) in &filled.pages {
             if page.batches.is_empty() {
                 continue;
             }
             if let Some(topic) = self.topics.iter().find(|topic| topic.id == cursor.at.topic) {
-                self.service
-                    .quotas
-                    .charge(self.cx, topic.name.as_str(), Rate::Read, page.bytes());
+                let (quotas, name) = (&self.service.quotas, topic.name.as_str());
+                if self.whole_batches {
+                    quotas.charge(self.cx, name, Rate::Read, page.bytes());
+                }
+                if let Some(bytes) = page.omitted_bytes {
+                    quotas.charge_omitted(self.cx, name, bytes);
+                }
             }
         }
     }

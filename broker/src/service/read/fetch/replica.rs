@@ -7,7 +7,7 @@ use crate::service::error::{ServiceResult, unreadable};
 use crate::service::read::page::Page;
 use crate::service::router::Operation;
 use crate::service::router::reply::WithBatches;
-use crate::store::StoreError;
+use crate::store::{SEARCH_TIME_MAX, Search, StoreError};
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
@@ -17,6 +17,7 @@ use pubsub_core::locality::may_wait_at_follower;
 use pubsub_core::partition::{ReplicaView, Role};
 use pubsub_core::peer::{Fetch, FetchPartition, FetchedPartition};
 use pubsub_core::record::Batch;
+use pubsub_core::search::{Direction, Unsearched, placeholder};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -54,6 +55,10 @@ impl Operation for Fetch {
             bytes: self.bytes_max,
         };
         let started = Instant::now();
+        let time_max = match self.keys {
+            Some(_) => SEARCH_TIME_MAX,
+            None => FILL_TIME_MAX,
+        };
         let mut heads = Vec::new();
         let mut batches = Vec::new();
         for (index, wanted) in self.partitions.iter().enumerate() {
@@ -86,7 +91,7 @@ impl Operation for Fetch {
             // records, so it always gets a result for every partition.
             let has_read = left.bytes < self.bytes_max;
             let is_full = left.records == 0 || left.bytes == 0;
-            if has_read && (is_full || started.elapsed() > FILL_TIME_MAX) {
+            if has_read && (is_full || started.elapsed() > time_max) {
                 break;
             }
         }
@@ -170,6 +175,7 @@ async fn watermarks(
             last_stable: seen.last_stable(),
             high_watermark: seen.high_watermark,
             aborted: vec![],
+            omitted_bytes: None,
             log_end: seen.log_end,
             leader_epoch: seen.leader_epoch,
             replica: service.id,
@@ -206,6 +212,15 @@ async fn read_page(
 
     let read = if fetch.exact {
         read_stored(service, at, page, limit.bytes).await
+    } else if let Some(keys) = &fetch.keys {
+        let search = Search {
+            partition: at,
+            view: &view,
+            keys,
+            records_max: limit.records,
+            bytes_max: limit.bytes,
+        };
+        Box::pin(read_matching(service, search, page)).await
     } else {
         read_plain(service, at, &view, page, limit).await
     };
@@ -247,6 +262,29 @@ async fn read_plain(
             .first()
             .map_or(page.readable_end, Batch::base_offset);
     }
+    Ok(())
+}
+
+/// Fills a page with the records of some keys. The page ends where the search has stopped.
+async fn read_matching(
+    service: &Service,
+    search: Search<'_>,
+    page: &mut Page,
+) -> Result<(), StoreError> {
+    let left = Unsearched {
+        offsets: page.from..page.readable_end,
+        direction: Direction::Forward,
+    };
+    let found = service.store.search(search, left).await?;
+    page.batches = found.batches;
+
+    let reached = found.left.offsets.start;
+    if page.end() < reached {
+        let reached_ms = found.reached_ms.unwrap_or(0);
+        page.batches
+            .push(placeholder(reached - 1, reached_ms, page.leader_epoch));
+    }
+    page.omitted_bytes = Some(found.searched_bytes.saturating_sub(page.bytes()));
     Ok(())
 }
 

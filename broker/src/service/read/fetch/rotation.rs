@@ -21,6 +21,7 @@ use futures::stream::FuturesUnordered;
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
 use pubsub_core::peer::{Fetch, FetchPartition};
+use pubsub_core::search::Keys;
 use pubsub_core::wire::error::ProblemCode;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -576,6 +577,7 @@ impl Reading<'_> {
             // Do not ask the leader for its latest high watermark again if an earlier watermark
             // request already did.
             newest: self.newest && probed_replica.is_none(),
+            keys: self.keys.map(Keys::of).map(Box::new),
             ..self.watermarks_request(slots, &share, Slot::next_offset)
         };
         let fetched = fetch_at(self.service, share.replica, fetch, patience).await;
@@ -691,12 +693,13 @@ impl Reading<'_> {
             exact: self.exact,
             isolation: self.isolation,
             waits_at_follower: self.waits_at_follower,
+            keys: None,
         }
     }
 
     /// Returns the cached batch that a reader has partly consumed.
     fn remainder(&self, cursor: Cursor) -> Option<Arc<Indexed>> {
-        if self.whole_batches {
+        if self.whole_batches || self.keys.is_some() {
             return None;
         }
 

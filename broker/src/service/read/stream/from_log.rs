@@ -21,7 +21,7 @@ use tokio::time::Instant;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The longest that a stream of a selector waits for records before it looks for new topics.
 const SELECT_EVERY: Duration = Duration::from_secs(1);
-/// The limits of one read with a filter, in records and in bytes. Few of the records are sent.
+/// The limits of one read with conditions, in records and in bytes. Few of the records are sent.
 const SCAN_LIMITS: (u32, usize) = (5_000, 512 << 10);
 
 /// The result of a stream's last read from the log.
@@ -143,12 +143,13 @@ impl Follower {
         }
 
         let topics: Vec<Topic> = self.lanes.iter().map(|lane| lane.topic.clone()).collect();
-        let limits = if self.wanted.filter.is_empty() {
+        let filter = &self.wanted.filter;
+        let limits = if filter.conditions.is_empty() {
             self.wanted.limits
         } else {
             SCAN_LIMITS
         };
-        let reading = self.session().reading(&topics, limits);
+        let reading = self.session().reading(&topics, limits).filtered_by(filter);
 
         let retry_at = match reading.pages(cursors, until).await {
             Err(error) if error.code() == ProblemCode::RateLimited => until,
