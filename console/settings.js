@@ -15,23 +15,27 @@ const FIELDS = [
   ['max_record_bytes', 'Maximum record size (bytes)', 'Empty: 1048576. At most 10485760.'],
   ['dedup_window_ms', 'Deduplication window (ms)', 'Empty: 120000. For publishes with an idempotency key.'],
 ];
+const CHECKBOXES = [
+  ['index_keys', 'Index keys (fast reads of a key’s history)'],
+  ['unclean_election', 'Allow unclean leader election (can lose acknowledged records)'],
+];
 
 /** @param {Topic} topic @param {boolean} mayManage */
 export function settings({ name, config, partition_count: partitions }, mayManage) {
   /** @type {Record<string, any>} */
-  const now = { unclean_election: false, ...config, partitions };
+  const now = { index_keys: false, unclean_election: false, ...config, partitions };
   const fields = FIELDS.map(([field, label, hint]) => labelled(label, input(field, { type: 'number', min: 1, value: now[field], required: !hint.startsWith('Empty') }), hint));
-  const unclean = input('unclean_election', { type: 'checkbox', checked: now.unclean_election });
+  const checkboxes = CHECKBOXES.map(([field, label]) => h('label.check', input(field, { type: 'checkbox', checked: now[field] }), label));
   let groupsText = (config.retention_groups ?? []).join(', ');
   const groups = labelled('Retention groups', input('retention_groups', { value: groupsText }), 'Comma-separated. A record is deleted once all have finished it, instead of by age.');
-  const controls = [h('div.fields', ...fields, groups), h('label.check', unclean, 'Allow unclean leader election (can lose acknowledged records)')];
+  const controls = [h('div.fields', ...fields, groups), ...checkboxes];
   if (!mayManage) return h('fieldset.narrow', { disabled: true }, ...controls);
   const warnings = h('div.warnings', { role: 'status' });
   const save = form(
     'Save',
     async (given) => {
       showWarnings(warnings);
-      const all = [...FIELDS.map(([field]) => [field, Number(given(field)) || null]), ['unclean_election', given('unclean_election') !== '']];
+      const all = [...FIELDS.map(([field]) => [field, Number(given(field)) || null]), ...CHECKBOXES.map(([field]) => [field, given(field) !== ''])];
       const wanted = Object.fromEntries(all.filter(([field, value]) => value !== (now[String(field)] ?? null)));
       const typed = given('retention_groups');
       if (typed !== groupsText) wanted.retention_groups = typed.split(',').map((group) => group.trim()).filter(Boolean);

@@ -122,6 +122,9 @@ spec:
                 - Required
                 - Disabled
                 type: string
+              indexKeys:
+                description: Whether brokers index the records of each key, so that reads by key need not scan the topic. Not allowed with the cleanup policy Compact.
+                type: boolean
               kafkaSettings:
                 additionalProperties:
                   type: string

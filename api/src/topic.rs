@@ -56,6 +56,9 @@ pub struct StoredConfig {
     /// The groups that must all finish a record before it is deleted, if there are any.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub retention_groups: BTreeSet<GroupId>,
+    /// Whether replicas index the records of each key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub index_keys: bool,
 }
 
 impl StoredConfig {
@@ -75,6 +78,7 @@ impl StoredConfig {
             dedup_window_ms: None,
             kafka_settings: BTreeMap::new(),
             retention_groups: BTreeSet::new(),
+            index_keys: false,
         }
     }
 

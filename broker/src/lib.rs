@@ -356,7 +356,10 @@ fn spawn_background(
         tasks::quarantine::run(service.clone(), cancel)
     });
     running.spawn("key index", |cancel| {
-        tasks::key_index::run(broker.clone(), cancel)
+        tasks::key_index::run(broker.clone(), store::IndexKind::Newest, cancel)
+    });
+    running.spawn("key history", |cancel| {
+        tasks::key_index::run(broker.clone(), store::IndexKind::History, cancel)
     });
     running.spawn("quotas", |cancel| {
         tasks::quotas::run(service.clone(), cancel)

@@ -70,6 +70,7 @@ pub use error::{OpenError, StoreError};
 pub use events::{EventLog, EventPage, StoredEvent};
 pub use inspect::{Cell, Inspector, Verified};
 pub use key_id::{KeyId, KeyIds};
+pub(crate) use key_index::Kind as IndexKind;
 pub(crate) use lookup::IndexError;
 pub use meta::MetaStore;
 pub(crate) use meta::peek_election_state;
@@ -172,6 +173,7 @@ pub struct Store {
     shared: Arc<Shared>,
     space: Arc<Space>,
     key_index: Arc<KeyIndex>,
+    key_history: Arc<KeyIndex>,
     searches: Arc<search::Searches>,
 }
 

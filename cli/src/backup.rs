@@ -466,7 +466,8 @@ async fn plan(outage: &Outage<'_>, named: &[String]) -> Result<Manifest, Failure
     }
     let groups = manifest.groups.iter();
     let mut settings = groups.flat_map(|group| group.work.iter().chain(&group.selectors));
-    if settings.any(needs_queue_format) {
+    let has_index = manifest.topics.iter().any(|it| it.config.index_keys());
+    if has_index || settings.any(needs_queue_format) {
         manifest.extend_format_for_queues();
     }
     Ok(manifest)

@@ -112,6 +112,8 @@ pub enum Feature {
     DeliveryTimeouts,
     /// The image holds the order in which topics were created.
     TopicAges,
+    /// A topic can have the setting `index_keys`.
+    KeyHistoryIndex,
 }
 
 impl Feature {
@@ -168,6 +170,7 @@ impl Feature {
             | Self::NegativeOffsets
             | Self::SelectorRemoval
             | Self::TopicAges
+            | Self::KeyHistoryIndex
             | Self::ReservedSelectors => 10,
         }
     }

@@ -4,6 +4,7 @@
 //! reads every range of which it knows nothing, so its result is that of a filtered scan.
 
 pub mod summaries;
+pub mod windows;
 
 use crate::filter::Filter;
 use crate::ids::{LeaderEpoch, Offset};

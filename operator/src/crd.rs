@@ -118,6 +118,9 @@ pub struct TopicSpec {
     /// Whether old records are only deleted by retention, or also compacted by key.
     #[serde(default)]
     pub cleanup_policy: CleanupPolicy,
+    /// Whether brokers index the records of each key, so that reads by key need not scan the topic. Not allowed with the cleanup policy Compact.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub index_keys: bool,
     /// Maximum size of a record in bytes, for example 512Ki. Defaults to 1Mi, and can be at most 10Mi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "byte_size_schema")]

@@ -1,15 +1,17 @@
 //! A topic's settings as Rust clients get them.
 //!
 //! Released programs construct and destructure [`TopicConfig`], so it cannot gain a field. It keeps
-//! `retention_groups` in a reserved entry of `kafka_settings`. Its JSON is that of [`StoredConfig`].
+//! newer settings in reserved entries of `kafka_settings`. Its JSON is that of [`StoredConfig`].
 
 use super::{Compression, Partitioner, StoredConfig};
 use crate::ids::GroupId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The name of the reserved entry. Its value is a JSON array.
-const ENTRY: &str = "pubsub.retention.groups";
+/// The reserved entry for `retention_groups`. Its value is a JSON array.
+const GROUPS_ENTRY: &str = "pubsub.retention.groups";
+/// The reserved entry that exists while `index_keys` is set.
+const INDEX_ENTRY: &str = "pubsub.index.keys";
 
 /// Settings of one topic. [`StoredConfig`] documents the fields and methods that both types have.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,7 +28,8 @@ pub struct TopicConfig {
     pub owner: Option<serde_json::Value>,
     pub partitioner: Partitioner,
     pub dedup_window_ms: Option<u64>,
-    /// One reserved entry holds [`Self::retention_groups`]. [`Self::kafka_entries`] omits it.
+    /// Reserved entries hold [`Self::retention_groups`] and [`Self::index_keys`].
+    /// [`Self::kafka_entries`] omits them.
     pub kafka_settings: BTreeMap<String, String>,
 }
 
@@ -34,7 +37,7 @@ impl TopicConfig {
     /// Returns the groups that must all finish a record before it is deleted. The set is empty if
     /// deletion does not depend on groups.
     pub fn retention_groups(&self) -> BTreeSet<GroupId> {
-        let text = self.kafka_settings.get(ENTRY);
+        let text = self.kafka_settings.get(GROUPS_ENTRY);
         text.and_then(|text| serde_json::from_str(text).ok())
             .unwrap_or_default()
     }
@@ -42,18 +45,22 @@ impl TopicConfig {
     /// Replaces [`Self::retention_groups`].
     pub fn set_retention_groups(&mut self, groups: &BTreeSet<GroupId>) {
         if groups.is_empty() {
-            self.kafka_settings.remove(ENTRY);
+            self.kafka_settings.remove(GROUPS_ENTRY);
         } else {
             let value = serde_json::to_string(groups).expect("plain data");
-            self.kafka_settings.insert(ENTRY.to_owned(), value);
+            self.kafka_settings.insert(GROUPS_ENTRY.to_owned(), value);
         }
+    }
+
+    pub fn index_keys(&self) -> bool {
+        self.kafka_settings.contains_key(INDEX_ENTRY)
     }
 
     /// Returns the entries of `kafka_settings` that are Kafka settings.
     pub fn kafka_entries(&self) -> impl Iterator<Item = (&String, &String)> {
         self.kafka_settings
             .iter()
-            .filter(|(name, _)| name.as_str() != ENTRY)
+            .filter(|(name, _)| ![GROUPS_ENTRY, INDEX_ENTRY].contains(&name.as_str()))
     }
 
     pub fn with_copies(replication_factor: u32, min_isr: u32) -> Self {
@@ -102,6 +109,11 @@ impl From<StoredConfig> for TopicConfig {
             kafka_settings: config.kafka_settings,
         };
         described.set_retention_groups(&config.retention_groups);
+        if config.index_keys {
+            described
+                .kafka_settings
+                .insert(INDEX_ENTRY.to_owned(), true.to_string());
+        }
         described
     }
 }
@@ -109,7 +121,8 @@ impl From<StoredConfig> for TopicConfig {
 impl From<TopicConfig> for StoredConfig {
     fn from(mut config: TopicConfig) -> Self {
         let retention_groups = config.retention_groups();
-        config.kafka_settings.remove(ENTRY);
+        config.kafka_settings.remove(GROUPS_ENTRY);
+        let index_keys = config.kafka_settings.remove(INDEX_ENTRY).is_some();
         Self {
             replication_factor: config.replication_factor,
             min_isr: config.min_isr,
@@ -124,6 +137,7 @@ impl From<TopicConfig> for StoredConfig {
             dedup_window_ms: config.dedup_window_ms,
             kafka_settings: config.kafka_settings,
             retention_groups,
+            index_keys,
         }
     }
 }

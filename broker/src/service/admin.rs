@@ -27,6 +27,7 @@ use pubsub_core::control::{self, Refusal};
 use pubsub_core::feature::Feature;
 use pubsub_core::ids::{At, BrokerId, GroupId, TopicId, TopicName};
 use pubsub_core::limits::{PARTITIONS_MAX, REPLICATION_FACTOR_MAX};
+use pubsub_core::mirror::wire::Action as MirrorAction;
 use pubsub_core::mirror::wire::Action;
 use pubsub_core::peer::request::Propose;
 use pubsub_core::peer::{Applied, Change, TopicChange};
@@ -208,6 +209,11 @@ async fn route(
     let _waiting = service.quotas.admit_changes(cx, changes.len())?;
 
     // An older controller could not decode such a change.
+    if changes.iter().any(names_key_index) {
+        service
+            .require_level(Feature::KeyHistoryIndex, "the setting index_keys")
+            .await?;
+    }
     if changes.iter().any(|it| retention_groups(it).is_some()) {
         service
             .require_level(Feature::GroupRetention, "the setting retention_groups")
@@ -281,6 +287,9 @@ async fn route(
 /// Returns the feature that the cluster must have enabled before it can store a change, or
 /// `None` if the change needs no such feature.
 fn required_feature(service: &Service, change: &Change) -> Option<Feature> {
+    if names_key_index(change) {
+        return Some(Feature::KeyHistoryIndex);
+    }
     if retention_groups(change).is_some() {
         return Some(Feature::GroupRetention);
     }
@@ -543,6 +552,23 @@ fn retention_groups(change: &Change) -> Option<&BTreeSet<GroupId>> {
         TopicChange::Create { request, .. } => request.retention_groups.as_ref(),
         TopicChange::Alter { settings, .. } => settings.retention_groups.as_ref(),
         _ => None,
+    }
+}
+
+/// Returns whether a change has the setting `index_keys`.
+fn names_key_index(change: &Change) -> bool {
+    match change {
+        Change::Topic { change, .. } => match &**change {
+            TopicChange::Create { request, .. } => request.index_keys.is_some(),
+            TopicChange::Alter { settings, .. } => settings.index_keys.is_some(),
+            _ => false,
+        },
+        Change::Mirror { change, .. } => match &change.action {
+            MirrorAction::Follow(follow) => follow.settings.config.index_keys,
+            MirrorAction::Update { settings, .. } => settings.config.index_keys,
+            _ => false,
+        },
+        _ => false,
     }
 }
 

@@ -1,16 +1,18 @@
-//! The key index of compacted topics. For each replica, it maps each key to the offset of the key's
-//! newest record.
+//! The key indexes. For each replica, an index maps each key to the offset of its newest record, or
+//! to those of all its records; see [`Kind`].
 //!
 //! The index is built by reading the logs, and is not updated as part of a commit. New entries
 //! collect in memory, and one background task saves them in sorted order. A lookup never waits for
 //! that task. If the end of the log is not indexed yet, the lookup indexes those records.
 
 mod file;
+mod history;
 mod upkeep;
 
 use super::error::StoreError;
 use super::seal::{StorageKey, index_hasher};
 use super::volume::Paths;
+pub(crate) use file::Kind;
 pub(super) use file::verify;
 use file::{Hash, IndexFile, SavedLog};
 use hmac::{Hmac, Mac};
@@ -20,13 +22,11 @@ use pubsub_core::lookup::{Entry, Progress};
 use pubsub_core::partition::ReplicaView;
 use pubsub_core::record::Batch;
 use pubsub_core::search::KeyHasher;
+use pubsub_core::search::windows::Posting;
 use sha2::Sha256;
 use std::collections::{BTreeMap, HashMap};
 use tokio::sync::Mutex;
 
-/// Identifies the format of the index file. The file stores a keyed hash of this value, so changing
-/// the value makes brokers rebuild their indexes.
-const FORMAT: &[u8] = b"key index 2";
 /// An index that is at most this many offsets behind its log may use up to twice the usual memory
 /// limit for unsaved entries. An index that is further behind, for example during a rebuild, must
 /// stop at the usual limit.
@@ -59,6 +59,8 @@ struct Log {
     /// saved yet.
     saved: Option<Progress>,
     unsaved: BTreeMap<Hash, Entry>,
+    /// The unsaved entries of a history, in the order of their offsets.
+    postings: Vec<Posting>,
     /// The value of the store's truncation counter when this index was last verified against the
     /// log. If the counter has changed since, the index must be verified again.
     verified: Option<u64>,
@@ -86,9 +88,14 @@ pub(super) struct Mark {
 impl KeyIndex {
     /// Opens the index file, if it exists. A file that cannot be used is deleted. This call blocks
     /// the thread on disk access.
-    pub(super) fn open(paths: &Paths, storage_id: StorageId, key: Option<&StorageKey>) -> Self {
+    pub(super) fn open(
+        paths: &Paths,
+        kind: Kind,
+        storage_id: StorageId,
+        key: Option<&StorageKey>,
+    ) -> Self {
         let hasher = index_hasher(key, storage_id);
-        let (file, saved) = IndexFile::open(paths.key_index.clone(), hash(&hasher, &[FORMAT]));
+        let (file, saved) = IndexFile::open(paths, kind, hash(&hasher, &[kind.format()]));
         let mut state = State::default();
         for SavedLog {
             id,
@@ -183,6 +190,10 @@ impl KeyIndex {
         (mark, true)
     }
 
+    pub(super) async fn has(&self, partition: TopicPartition) -> bool {
+        self.state.lock().await.logs.contains_key(&partition)
+    }
+
     pub(super) async fn set_verified(&self, partition: TopicPartition, id: i64, truncations: u64) {
         if let Some(log) = self.state.lock().await.log(partition, id) {
             log.verified = Some(truncations);
@@ -230,9 +241,17 @@ impl KeyIndex {
     ) -> Result<(), StoreError> {
         let mut progress = from.progress;
         let mut entries = Vec::new();
+        let mut postings = Vec::new();
+        let hasher = self.short_hasher(partition.topic);
         for batch in batches.chunks(1) {
-            let read = progress.read(view, batch, |key, entry| {
-                entries.push((self.hash(partition.topic, key), entry))
+            let unread = progress.unread(view).unwrap_or_default();
+            let read = progress.read(view, batch, |key, entry| match self.file.kind {
+                Kind::Newest => entries.push((self.hash(partition.topic, key), entry)),
+                Kind::History if unread.contains(&entry.offset) => postings.push(Posting {
+                    offset: entry.offset,
+                    hash: hasher.hash(key),
+                }),
+                Kind::History => {}
             });
             let base_offset = batch[0].base_offset();
             read.map_err(|error| StoreError::Corrupt {
@@ -254,7 +273,8 @@ impl KeyIndex {
             *known = entry.max(*known);
         }
         log.mark.progress = progress;
-        let added = log.unsaved.len() - before;
+        let added = log.unsaved.len() - before + postings.len();
+        log.postings.extend(postings);
         state.unsaved += added;
         Ok(())
     }
@@ -301,9 +321,15 @@ impl State {
             .filter(|log| log.mark.id == id)
     }
 
+    /// Returns a replica's index if it has progress to save.
+    fn changed(&self, partition: TopicPartition) -> Option<&Log> {
+        let log = self.logs.get(&partition)?;
+        (log.saved.unwrap_or_default() != log.mark.progress).then_some(log)
+    }
+
     fn discard(&mut self, partition: TopicPartition) {
         if let Some(log) = self.logs.remove(&partition) {
-            self.unsaved -= log.unsaved.len();
+            self.unsaved -= log.unsaved.len() + log.postings.len();
             self.discarded.push(log.mark.id);
         }
     }

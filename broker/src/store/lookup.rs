@@ -1,6 +1,6 @@
 //! Reading a log into its key index, and finding the newest record of a key.
 
-use super::key_index::{KeyIndex, Mark};
+use super::key_index::{KeyIndex, Kind, Mark};
 use super::{Store, StoreError};
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::lookup::{Located, each_key};
@@ -37,6 +37,13 @@ impl Store {
         &self.key_index
     }
 
+    pub(crate) fn index(&self, kind: Kind) -> &Arc<KeyIndex> {
+        match kind {
+            Kind::Newest => &self.key_index,
+            Kind::History => &self.key_history,
+        }
+    }
+
     /// Indexes all records that are currently committed. Indexing proceeds in steps. At least one
     /// step always runs, but no further step starts after the deadline `until`.
     ///
@@ -47,11 +54,12 @@ impl Store {
     /// This method is cancel safe.
     pub(crate) async fn update_key_index(
         &self,
+        kind: Kind,
         partition: TopicPartition,
         views: &watch::Receiver<ReplicaView>,
         until: Instant,
     ) -> Result<(), IndexError> {
-        self.catch_up(partition, views, until).await.map(drop)
+        self.catch_up(kind, partition, views, until).await.map(drop)
     }
 
     /// Returns the location of a key's newest committed record in a replica. The result reflects at
@@ -70,7 +78,7 @@ impl Store {
         until: Instant,
     ) -> Result<Option<Located>, IndexError> {
         loop {
-            let Some(before) = self.catch_up(partition, views, until).await? else {
+            let Some(before) = self.catch_up(Kind::Newest, partition, views, until).await? else {
                 return Ok(None);
             };
             let entry = self
@@ -106,6 +114,7 @@ impl Store {
     /// had before this indexing began, or `None` if the log has no records.
     async fn catch_up(
         &self,
+        kind: Kind,
         partition: TopicPartition,
         views: &watch::Receiver<ReplicaView>,
         until: Instant,
@@ -115,18 +124,24 @@ impl Store {
             return Ok(None);
         }
         let history = self.history(partition).ok_or(IndexError::Outdated)?;
-        let first = self.verified_index(partition, history).await?;
-        let view = views.borrow().clone();
+        let first = self.verified_index(kind, partition, history).await?;
+        let mut view = views.borrow().clone();
+        if kind == Kind::History {
+            // No search passes an open transaction, so the postings can stay in order.
+            view.high_watermark = view.last_stable();
+        }
+
         let mut mark = first;
         while mark.progress.unread(&view).is_some() {
             let lag = mark.progress.lag(&view);
             let is_late = mark.progress != first.progress && Instant::now() >= until;
-            if is_late || !self.key_index.has_memory(lag).await {
+            if is_late || !self.index(kind).has_memory(lag).await {
                 return Err(IndexError::Behind(lag));
             }
-            self.index_step(partition, first.id, &view, history).await?;
+            self.index_step(kind, partition, first.id, &view, history)
+                .await?;
             mark = self
-                .key_index
+                .index(kind)
                 .mark(partition, first.id)
                 .await
                 .ok_or(IndexError::Outdated)?;
@@ -146,13 +161,14 @@ impl Store {
     /// Returns the state of the replica's key index, after checking that the index still matches
     /// the log. If the log no longer has the records that the index was built from, the index is
     /// discarded and a new one is started.
-    async fn verified_index(
+    pub(super) async fn verified_index(
         &self,
+        kind: Kind,
         partition: TopicPartition,
         (part, truncations): (i64, u64),
     ) -> Result<Mark, IndexError> {
         loop {
-            let (mark, is_verified) = self.key_index.begin(partition, part, truncations).await;
+            let (mark, is_verified) = self.index(kind).begin(partition, part, truncations).await;
             if is_verified {
                 return Ok(mark);
             }
@@ -162,17 +178,18 @@ impl Store {
                 .progress
                 .is_part_of(log.log_start..log.log_end, &epochs)
             {
-                self.key_index
+                self.index(kind)
                     .set_verified(partition, mark.id, truncations)
                     .await;
                 return Ok(mark);
             }
-            self.key_index.discard(partition, mark.id).await;
+            self.index(kind).discard(partition, mark.id).await;
         }
     }
 
     async fn index_step(
         &self,
+        kind: Kind,
         partition: TopicPartition,
         id: i64,
         view: &ReplicaView,
@@ -182,14 +199,14 @@ impl Store {
         // Read the index's state again. While this call waited in `background_turn`, other calls
         // may have indexed the same records or reached the memory limit.
         let mark = self
-            .key_index
+            .index(kind)
             .mark(partition, id)
             .await
             .ok_or(IndexError::Outdated)?;
         let Some(unread) = mark.progress.unread(view) else {
             return Ok(());
         };
-        if !self.key_index.has_memory(mark.progress.lag(view)).await {
+        if !self.index(kind).has_memory(mark.progress.lag(view)).await {
             return Ok(());
         }
         let end = unread.end.min(unread.start.saturating_add(STEP_OFFSETS));
@@ -200,7 +217,7 @@ impl Store {
         if batches.is_empty() || self.history(partition) != Some(history) {
             return Err(IndexError::Outdated);
         }
-        let index = Arc::clone(&self.key_index);
+        let index = Arc::clone(self.index(kind));
         let view = view.clone();
         let added =
             tokio::task::spawn_blocking(move || index.add(partition, mark, &view, &batches));

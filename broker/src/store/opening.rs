@@ -1,7 +1,7 @@
 //! The steps of opening a volume, in order.
 
 use super::committer::Committer;
-use super::key_index::KeyIndex;
+use super::key_index::{KeyIndex, Kind};
 use super::numbers::integer;
 use super::reader::Readers;
 use super::segment::Segments;
@@ -82,7 +82,8 @@ fn open_locked(
     // old storage keys are configured, use one of them. Existing records are still encrypted, so
     // the index must not reveal their keys.
     let index_key = config.key.as_ref().or(config.keys_old.first());
-    let key_index = Arc::new(KeyIndex::open(&paths, hard.storage_id, index_key));
+    let [key_index, key_history] =
+        Kind::ALL.map(|kind| Arc::new(KeyIndex::open(&paths, kind, hard.storage_id, index_key)));
     let meta = MetaStore::start(meta, paths.clone(), hard, counted, Arc::clone(&lock))?;
     let events = EventLog::open(&paths.meta, meta.hard().storage_id)?;
     sync_directory()?;
@@ -103,6 +104,7 @@ fn open_locked(
         shared,
         space,
         key_index,
+        key_history,
         searches: Arc::default(),
     };
     store.measure_quarantine();

@@ -69,6 +69,7 @@ fn move_files(paths: &Paths) -> Result<PathBuf, OpenError> {
         &paths.meta,
         &paths.meta_copy,
         &paths.key_index,
+        &paths.key_history,
     ];
     let files = databases
         .into_iter()

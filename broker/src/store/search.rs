@@ -1,7 +1,8 @@
 //! Searches a log for the records of some keys, in either direction. The rules are in
 //! [`pubsub_core::search`].
 
-use super::{Store, StoreError};
+use super::key_index::Mark;
+use super::{IndexKind, Store, StoreError};
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::partition::ReplicaView;
 use pubsub_core::record::{Batch, Record};
@@ -160,6 +161,14 @@ impl Searcher<'_> {
     }
 
     async fn step(&mut self, log: Log, keys: &HashedKeys, next: Offset) -> Result<(), StoreError> {
+        if let Some(index) = self.index(log, keys).await
+            && let Some(Knowledge::Candidates(range, candidates)) = (self.store.key_history)
+                .candidates(log.0, index.id, &keys.hashes, next)
+                .await
+        {
+            return self.visit(&range, candidates).await;
+        }
+
         let searches = &self.store.searches;
         let summarized = || searches.summaries().look_up(log, keys, next);
         let mut knowledge = summarized();
@@ -189,6 +198,17 @@ impl Searcher<'_> {
                 Ok(())
             }
         }
+    }
+
+    /// Returns the log's index, if it has one that can serve this search.
+    async fn index(&self, (partition, history): Log, keys: &HashedKeys) -> Option<Mark> {
+        if !keys.prefix_lengths.is_empty() || !self.store.key_history.has(partition).await {
+            return None;
+        }
+        self.store
+            .verified_index(IndexKind::History, partition, history)
+            .await
+            .ok()
     }
 
     /// Reads the candidates, and passes over the rest of `range`.

@@ -58,6 +58,7 @@ pub(crate) struct Paths {
     pub(crate) meta: PathBuf,
     pub(crate) meta_copy: PathBuf,
     pub(crate) key_index: PathBuf,
+    pub(crate) key_history: PathBuf,
     pub(crate) lock: PathBuf,
     pub(crate) ballast: PathBuf,
 }
@@ -72,6 +73,7 @@ impl Paths {
             meta: dir.join("meta.sqlite"),
             meta_copy: dir.join("meta-copy.sqlite"),
             key_index: dir.join("key-index.sqlite"),
+            key_history: dir.join("key-history.sqlite"),
             lock: dir.join("pubsub.lock"),
             ballast: dir.join("meta.ballast"),
         }

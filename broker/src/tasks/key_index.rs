@@ -1,8 +1,8 @@
-//! Keeps the key index of each compacted replica up to date. This includes followers, so that a new
-//! leader can serve lookups immediately.
+//! Keeps the key indexes of all replicas up to date. This includes followers, which serve searches,
+//! and can serve lookups as soon as they lead.
 
 use crate::cluster::broker::Broker;
-use crate::store::{IndexError, StoreError};
+use crate::store::{IndexError, IndexKind, StoreError};
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::TopicPartition;
 use pubsub_core::partition::Role;
@@ -25,18 +25,24 @@ const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(5);
 /// # Errors
 /// Never fails. An indexing error is only logged, because the indexes can always be rebuilt from
 /// the logs.
-pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Result<()> {
+pub(crate) async fn run(
+    broker: Broker,
+    kind: IndexKind,
+    cancel: CancellationToken,
+) -> anyhow::Result<()> {
     let rounds = async {
         let mut saved_at = Instant::now();
         let mut has_failed = false;
+        let mut reported_lag = 0;
         loop {
-            let result = round(&broker, &mut saved_at).await;
+            let result = round(&broker, kind, &mut saved_at, &mut reported_lag).await;
             if let Some(error) = result.as_ref().err().filter(|_| !has_failed) {
                 let source = std::error::Error::source(error).map(ToString::to_string);
                 tracing::warn!(%error, source, "the key index could not be saved");
             }
             has_failed = result.is_err();
-            let bytes = broker.inner.store.key_index().file_bytes();
+            let sizes = IndexKind::ALL.map(|kind| broker.inner.store.index(kind).file_bytes());
+            let bytes: u64 = sizes.iter().sum();
             broker
                 .inner
                 .metrics
@@ -53,15 +59,20 @@ pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Re
     Ok(())
 }
 
-/// Updates the key index of each compacted replica, for at most `TURN` per replica. Returns whether
+/// Updates one kind of index of each replica, for at most `TURN` per replica. Returns whether
 /// work remains, in which case the next round should start immediately.
-async fn round(broker: &Broker, saved_at: &mut Instant) -> Result<bool, StoreError> {
+async fn round(
+    broker: &Broker,
+    kind: IndexKind,
+    saved_at: &mut Instant,
+    reported_lag: &mut i64,
+) -> Result<bool, StoreError> {
     let Some(image) = broker.image() else {
         return Ok(false);
     };
     let store = &broker.inner.store;
-    let wanted = compacted_replicas(broker, &image);
-    let index = store.key_index();
+    let wanted = indexed_replicas(broker, &image, kind);
+    let index = store.index(kind);
     index
         .retain(|partition| wanted.contains(&partition))
         .await?;
@@ -75,7 +86,7 @@ async fn round(broker: &Broker, saved_at: &mut Instant) -> Result<bool, StoreErr
             continue;
         };
         let until = Instant::now() + TURN;
-        match store.update_key_index(partition, &views, until).await {
+        match store.update_key_index(kind, partition, &views, until).await {
             Ok(()) => {}
             Err(IndexError::Behind(offsets)) => {
                 lag += offsets;
@@ -92,11 +103,14 @@ async fn round(broker: &Broker, saved_at: &mut Instant) -> Result<bool, StoreErr
             index.maintain(partition, log_start).await?;
         }
     }
+
+    // The tasks of both kinds add to one gauge.
+    let lag = i64::try_from(lag).unwrap_or(i64::MAX);
     broker
         .inner
         .metrics
         .key_index_lag
-        .set(i64::try_from(lag).unwrap_or(i64::MAX));
+        .inc_by(lag - std::mem::replace(reported_lag, lag));
     if saved_at.elapsed() >= SAVE_EVERY && !store.storage_full() {
         index.save_all().await?;
         *saved_at = Instant::now();
@@ -104,11 +118,11 @@ async fn round(broker: &Broker, saved_at: &mut Instant) -> Result<bool, StoreErr
     Ok(continues)
 }
 
-fn compacted_replicas(broker: &Broker, image: &Image) -> HashSet<TopicPartition> {
-    let topics = image
-        .topics
-        .iter()
-        .filter(|(_, topic)| topic.config.compact && !topic.name.is_internal());
+fn indexed_replicas(broker: &Broker, image: &Image, kind: IndexKind) -> HashSet<TopicPartition> {
+    let topics = image.topics.iter().filter(|(_, topic)| match kind {
+        IndexKind::Newest => topic.config.compact && !topic.name.is_internal(),
+        IndexKind::History => topic.config.index_keys,
+    });
     let replicas = topics.flat_map(|(id, topic)| {
         let held = (0..)
             .zip(&topic.partitions)

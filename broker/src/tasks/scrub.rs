@@ -2,6 +2,7 @@
 //! is to find corruption early, while other replicas still have an intact copy to repair from.
 
 use crate::cluster::broker::Broker;
+use crate::store::IndexKind;
 use crate::store::{Store, StoreError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -68,7 +69,9 @@ async fn scrub_catalog(store: &Store, period: Duration) {
 /// Verifies the key index, and the batches that exist now.
 async fn scrub_batches(broker: &Broker, period: Duration) -> Result<(), StoreError> {
     let store = &broker.inner.store;
-    store.key_index().scrub().await;
+    for kind in IndexKind::ALL {
+        store.index(kind).scrub().await;
+    }
 
     // Aim to finish in half the period, which leaves time for the longer pauses when the disk is
     // busy.

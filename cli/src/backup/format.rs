@@ -25,9 +25,9 @@ pub(super) const FORMAT_CHUNKED: u32 = 3;
 pub(super) const FORMAT_STORED_EXTENDED: u32 = 4;
 /// `FORMAT_CHUNKED` with fields that release 0.3.0 does not know.
 pub(super) const FORMAT_CHUNKED_EXTENDED: u32 = 5;
-/// `FORMAT_STORED` with queues that release 0.4.0 does not know.
+/// `FORMAT_STORED` with queues or settings that release 0.4.0 does not know.
 pub(super) const FORMAT_STORED_QUEUES: u32 = 6;
-/// `FORMAT_CHUNKED` with queues that release 0.4.0 does not know.
+/// `FORMAT_CHUNKED` with queues or settings that release 0.4.0 does not know.
 pub(super) const FORMAT_CHUNKED_QUEUES: u32 = 7;
 /// The feature level that a cluster needs to restore version 4 or 5.
 pub(super) const EXTENDED_FEATURE_LEVEL: u16 = 9;

@@ -321,7 +321,7 @@ impl Manifest {
         };
     }
 
-    /// Switches to the version for large queues, and for the queue settings of feature level 10.
+    /// Switches to the version for large queues, and for the settings of feature level 10.
     pub(super) fn extend_format_for_queues(&mut self) {
         self.extend_format();
         self.version = match self.version {

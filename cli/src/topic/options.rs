@@ -1,4 +1,4 @@
-//! The retention groups, partitioner, deduplication window and Kafka settings, for
+//! The retention groups, key index, partitioner, deduplication window and Kafka settings, for
 //! `pubsub topic create` and `alter`.
 
 use super::Limit;
@@ -18,6 +18,12 @@ pub(super) struct OptionArgs {
     /// Remove the retention groups, so that the retention time applies again
     #[arg(long, conflicts_with = "retention_group")]
     no_retention_groups: bool,
+    /// Index the records of each key, so that reads by key need not scan the topic
+    #[arg(long)]
+    index_keys: bool,
+    /// Delete the index of each key's records
+    #[arg(long, conflicts_with = "index_keys")]
+    no_index_keys: bool,
     /// How a record's key selects its partition; murmur2 agrees with Kafka's Java client. New topics default to crc32c
     #[arg(long, value_name = "crc32c|murmur2", value_parser = partitioner)]
     partitioner: Option<Partitioner>,
@@ -35,6 +41,7 @@ impl OptionArgs {
     pub(super) fn patch(&self) -> TopicPatch {
         let mut options = TopicPatch::default().with_partitioner(self.partitioner);
         options.dedup_window_ms = self.dedup_window.map(|window| window.0);
+        options.index_keys = (self.index_keys || self.no_index_keys).then_some(self.index_keys);
         if self.no_retention_groups || !self.retention_group.is_empty() {
             options.retention_groups = Some(self.retention_group.iter().cloned().collect());
         }
@@ -83,7 +90,11 @@ pub(super) fn describe(config: &TopicConfig) -> String {
         .retention_groups()
         .into_iter()
         .map(|group| format!("retention group  {}\n", escaped(group.as_str())));
+    let index = config
+        .index_keys()
+        .then(|| "keys indexed     yes\n".to_owned());
     groups
+        .chain(index)
         .chain(partitioner)
         .chain(window)
         .chain(settings)

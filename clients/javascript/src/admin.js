@@ -20,6 +20,7 @@ import { itemsOf, listed, readDeadLetters, readDelayed, readJobDetail, readJobs,
  * @property {number | null} [dedup_window_ms]
  * @property {"lz4" | "zstd" | null} [compression]
  * @property {boolean} [unclean_election]
+ * @property {boolean} [index_keys]
  * @property {"crc32c" | "murmur2"} [partitioner]
  * @property {Record<string, string | null>} [kafka_settings]
  * @property {unknown} [owner]
@@ -89,7 +90,7 @@ const GROUP_SETTINGS = [
 ];
 const SETTINGS = [
   ...['partitions', 'replication_factor', 'min_isr', 'retention_ms', 'retention_bytes', 'compact', 'max_record_bytes'],
-  ...['dedup_window_ms', 'compression', 'unclean_election', 'partitioner', 'kafka_settings', 'owner', 'retention_groups'],
+  ...['dedup_window_ms', 'compression', 'unclean_election', 'partitioner', 'kafka_settings', 'owner', 'retention_groups', 'index_keys'],
 ];
 /** A broker is to give up so much earlier than this client: it can say whether anything was done. */
 const ANSWER_SLACK_MS = 1_000;

@@ -260,6 +260,7 @@ pub(super) fn changed_settings(old: &StoredConfig, new: &StoredConfig) -> Vec<St
             old.retention_groups != new.retention_groups,
         ),
         ("compact", old.compact != new.compact),
+        ("index_keys", old.index_keys != new.index_keys),
         (
             "max_record_bytes",
             old.max_record_bytes != new.max_record_bytes,

@@ -600,6 +600,7 @@ mod tests {
             "partitioner",
             "dedup_window_ms",
             "retention_groups",
+            "index_keys",
             "kafka_settings",
             "owner",
             "sealed",

@@ -44,6 +44,7 @@ pub(super) fn settled(
             .retention_groups
             .clone()
             .unwrap_or(before.retention_groups),
+        index_keys: settings.index_keys.unwrap_or(before.index_keys),
         partitioner: before.partitioner,
         dedup_window_ms: before.dedup_window_ms,
         kafka_settings: before.kafka_settings,

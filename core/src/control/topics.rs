@@ -488,6 +488,7 @@ pub(super) fn check_config(image: &Image, config: &StoredConfig) -> Result<(), R
         }
     }
     check_retention_groups(image, config)?;
+    check_key_index(image, config)?;
 
     let Some(owner) = &config.owner else {
         return Ok(());
@@ -517,15 +518,32 @@ fn check_retention_groups(image: &Image, config: &StoredConfig) -> Result<(), Re
              unfinished records, and retention would delete the newest record of each key"
         )));
     }
-    if !image.has(Feature::GroupRetention) {
-        let detail = format!(
-            "retention_groups is not available until the cluster reaches feature level {}, about ten \
-             minutes after all brokers are upgraded",
-            Feature::GroupRetention.level()
-        );
-        return Err(Refusal::NotYet { detail });
+    check_level(image, Feature::GroupRetention, "retention_groups")
+}
+
+fn check_key_index(image: &Image, config: &StoredConfig) -> Result<(), Refusal> {
+    if !config.index_keys {
+        return Ok(());
     }
-    Ok(())
+    if config.compact {
+        return Err(invalid(
+            "a compacted topic cannot have index_keys: it keeps only the newest record of each key, \
+             which can be looked up without that setting".to_owned(),
+        ));
+    }
+    check_level(image, Feature::KeyHistoryIndex, "index_keys")
+}
+
+fn check_level(image: &Image, feature: Feature, setting: &str) -> Result<(), Refusal> {
+    if image.has(feature) {
+        return Ok(());
+    }
+    let detail = format!(
+        "{setting} is not available until the cluster reaches feature level {}, about ten minutes \
+         after all brokers are upgraded",
+        feature.level()
+    );
+    Err(Refusal::NotYet { detail })
 }
 
 /// Returns the nesting depth of a JSON value. The recursion is safe because the JSON parser limits

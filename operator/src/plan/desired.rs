@@ -42,6 +42,8 @@ pub struct Desired {
     pub compression: Option<Compression>,
     /// Whether only the newest record of each key is kept.
     pub compact: bool,
+    /// Whether brokers index the records of each key.
+    pub index_keys: bool,
     /// Whether a replica that is not in sync, and may therefore lack committed records, can become
     /// leader.
     pub unclean_election: bool,
@@ -192,6 +194,7 @@ impl Desired {
             },
             compact: spec.cleanup_policy == CleanupPolicy::Compact,
             unclean_election: spec.unclean_election,
+            index_keys: spec.index_keys,
             partitioner: spec.partitioner.map(|partitioner| match partitioner {
                 crd::Partitioner::Crc32c => Partitioner::Crc32c,
                 crd::Partitioner::Murmur2 => Partitioner::Murmur2,
@@ -230,6 +233,7 @@ impl Desired {
             .with_compression(Some(self.compression))
             .with_compact(self.compact.then_some(true))
             .with_unclean_election(self.unclean_election.then_some(true))
+            .with_index_keys(self.index_keys.then_some(true))
             .with_partitioner(self.partitioner)
             .with_dedup_window_ms(self.dedup_window_ms.map(Some))
             .with_kafka_settings(self.kafka_patch(|_| true))
@@ -312,6 +316,11 @@ impl Desired {
             Some(self.unclean_election.to_string()),
         );
         compare(
+            "indexKeys",
+            Some(config.index_keys().to_string()),
+            Some(self.index_keys.to_string()),
+        );
+        compare(
             "cleanupPolicy",
             Some(policy(config.compact)),
             Some(policy(self.compact)),
@@ -382,6 +391,7 @@ impl Desired {
             .with_max_record_bytes(differs("maxRecordBytes").then_some(self.max_record_bytes))
             .with_compression(differs("compression").then_some(self.compression))
             .with_unclean_election(differs("uncleanElection").then_some(self.unclean_election))
+            .with_index_keys(differs("indexKeys").then_some(self.index_keys))
             .with_partitioner(self.partitioner)
             .with_dedup_window_ms(sends_window.then_some(self.dedup_window_ms))
             .with_kafka_settings(self.kafka_patch(differs))

@@ -57,6 +57,9 @@ pub struct TopicPatch {
     /// Keep only the newest record of each key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compact: Option<bool>,
+    /// Index the records of each key, so that reads by key need not scan the topic. Not allowed with `compact`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub index_keys: Option<bool>,
     /// Reject records larger than this; `null` for the global limit.
     #[serde(default, with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>))]
@@ -101,6 +104,7 @@ impl TopicPatch {
             retention_bytes: config.retention_bytes.map(Some),
             retention_groups: Some(config.retention_groups()).filter(|groups| !groups.is_empty()),
             compact: config.compact.then_some(true),
+            index_keys: config.index_keys().then_some(true),
             max_record_bytes: config.max_record_bytes.map(Some),
             compression: config.compression.map(Some),
             unclean_election: config.unclean_election.then_some(true),
@@ -119,6 +123,7 @@ impl TopicPatch {
         with_retention_bytes(retention_bytes: Option<Option<u64>>);
         with_retention_groups(retention_groups: Option<BTreeSet<GroupId>>);
         with_compact(compact: Option<bool>);
+        with_index_keys(index_keys: Option<bool>);
         with_max_record_bytes(max_record_bytes: Option<Option<u64>>);
         with_compression(compression: Option<Option<Compression>>);
         with_unclean_election(unclean_election: Option<bool>);
@@ -167,6 +172,9 @@ pub struct TopicCreation {
     /// Keep only the newest record of each key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compact: Option<bool>,
+    /// Index the records of each key, so that reads by key need not scan the topic. Not allowed with `compact`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub index_keys: Option<bool>,
     /// Reject records larger than this. The default and maximum is the global limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_record_bytes: Option<u64>,
@@ -212,6 +220,7 @@ impl TopicCreation {
             retention_bytes: settings.retention_bytes.flatten(),
             retention_groups: settings.retention_groups,
             compact: settings.compact,
+            index_keys: settings.index_keys,
             max_record_bytes: settings.max_record_bytes.flatten(),
             compression: settings.compression.flatten(),
             unclean_election: settings.unclean_election,
@@ -232,6 +241,7 @@ impl TopicCreation {
             retention_bytes: self.retention_bytes.map(Some),
             retention_groups: self.retention_groups.clone(),
             compact: self.compact,
+            index_keys: self.index_keys,
             max_record_bytes: self.max_record_bytes.map(Some),
             compression: self.compression.map(Some),
             unclean_election: self.unclean_election,
@@ -251,6 +261,7 @@ impl TopicCreation {
         with_retention_bytes(retention_bytes: Option<u64>);
         with_retention_groups(retention_groups: Option<BTreeSet<GroupId>>);
         with_compact(compact: Option<bool>);
+        with_index_keys(index_keys: Option<bool>);
         with_max_record_bytes(max_record_bytes: Option<u64>);
         with_compression(compression: Option<Compression>);
         with_unclean_election(unclean_election: Option<bool>);

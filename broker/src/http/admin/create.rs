@@ -48,6 +48,7 @@ pub(crate) struct CreateTopicResponse {
         ("retention_groups" = Option<String>, Query, description = "Comma-separated groups. Delete a record \
             once all of them have finished it, instead of by age"),
         ("compact" = Option<bool>, Query, description = "Keep only the newest record of each key"),
+        ("index_keys" = Option<bool>, Query, description = "Index the records of each key, so that reads by key need not scan the topic"),
         ("max_record_bytes" = Option<u64>, Query, minimum = 1, maximum = 10485760, description = "Refuse \
             records larger than this many bytes; default 1048576"),
         ("compression" = Option<String>, Query, description = "Compression that the leader applies to uncompressed batches: `lz4`, \
@@ -194,6 +195,7 @@ fn asked(whole: &Whole, mut query: Query<'_>) -> ServiceResult<TopicCreation> {
     request.compression = compression.unwrap_or(request.compression);
     for (name, field) in [
         ("compact", &mut request.compact),
+        ("index_keys", &mut request.index_keys),
         ("unclean_election", &mut request.unclean_election),
     ] {
         if query.text(name).is_some() {

@@ -24,7 +24,7 @@ pub(super) fn verify(paths: &Paths, records: &Connection) -> Vec<OpenError> {
                 }),
             }));
         }
-        results.push(key_index::verify(&paths.key_index));
+        results.extend(key_index::Kind::ALL.map(|kind| key_index::verify(paths, kind)));
     }
     results.into_iter().filter_map(Result::err).collect()
 }

@@ -1,4 +1,4 @@
-//! The file `key-index.sqlite`, which stores the key index. The file exists only while there is an
+//! The file that stores one kind of key index. The file exists only while there is an
 //! index to store. A crash may lose the file's last transactions, in which case the missing entries
 //! are rebuilt from the logs.
 
@@ -7,9 +7,11 @@ use crate::store::error::{OpenError, StoreError, corrupt, io_error, is_passing};
 use crate::store::numbers::{integer, unsigned};
 use crate::store::parts::partition_at;
 use crate::store::schema::open_reader;
-use crate::store::volume::{SQLITE_FILES, remove, suffixed};
+use crate::store::volume::{Paths, SQLITE_FILES, remove, suffixed};
 use pubsub_core::ids::{LeaderEpoch, Offset, TopicPartition};
 use pubsub_core::lookup::{Entry, Progress};
+use pubsub_core::search::windows::{bucket_key, window_of};
+use rusqlite::types::ValueRef;
 use rusqlite::{Connection, OpenFlags, OptionalExtension, params};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,6 +21,8 @@ use tokio::sync::{Mutex, OnceCell};
 /// The number of index entries that one transaction examines when it removes the entries of deleted
 /// records.
 const SWEEP_ENTRIES: u32 = 20_000;
+/// The number of buckets that one transaction deletes.
+const SWEEP_BUCKETS: u32 = 4_096;
 
 const SCHEMA: &str = "
 PRAGMA page_size=4096; PRAGMA auto_vacuum=FULL; PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL;
@@ -26,20 +30,69 @@ BEGIN;
 CREATE TABLE identity(check_value BLOB NOT NULL, digest INTEGER NOT NULL);
 CREATE TABLE log(id INTEGER PRIMARY KEY, topic_id BLOB NOT NULL, no INTEGER NOT NULL, part INTEGER NOT NULL,
     stable_end INTEGER NOT NULL, last_offset INTEGER NOT NULL, last_epoch INTEGER NOT NULL);
+";
+const NEWEST_SCHEMA: &str = "
 CREATE TABLE entry(log INTEGER NOT NULL, hash BLOB NOT NULL, record INTEGER NOT NULL, is_tombstone INTEGER NOT NULL,
     checksum INTEGER NOT NULL, PRIMARY KEY(log, hash)) WITHOUT ROWID;
 ";
-const TABLES: &Tables = &[
-    (
-        "log",
-        "id, topic_id, no, part, stable_end, last_offset, last_epoch",
-    ),
-    ("entry", "log, hash, record, is_tombstone, checksum"),
-];
+const HISTORY_SCHEMA: &str = "
+CREATE TABLE entry(log INTEGER NOT NULL, hash BLOB NOT NULL, postings BLOB NOT NULL,
+    checksum INTEGER NOT NULL, PRIMARY KEY(log, hash)) WITHOUT ROWID;
+";
+const LOG_COLUMNS: &str = "id, topic_id, no, part, stable_end, last_offset, last_epoch";
 const SETTINGS: &str = "
 PRAGMA busy_timeout=1000; PRAGMA synchronous=NORMAL; PRAGMA cache_size=-2048; PRAGMA mmap_size=0;
 PRAGMA temp_store=MEMORY; PRAGMA journal_size_limit=8388608; PRAGMA fullfsync=ON;
 ";
+
+/// What an index lists for each key. Each kind has its own file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// The newest record, in compacted topics.
+    Newest,
+    /// All records, in topics with `index_keys`.
+    History,
+}
+
+impl Kind {
+    pub(crate) const ALL: [Self; 2] = [Self::Newest, Self::History];
+
+    pub(super) fn path(self, paths: &Paths) -> &Path {
+        match self {
+            Self::Newest => &paths.key_index,
+            Self::History => &paths.key_history,
+        }
+    }
+
+    /// Identifies the format of the file. The file stores a keyed hash of this value, so changing
+    /// the value makes brokers rebuild their indexes.
+    pub(super) fn format(self) -> &'static [u8] {
+        match self {
+            Self::Newest => b"key index 2",
+            Self::History => b"key history 1",
+        }
+    }
+
+    fn schema(self) -> &'static str {
+        match self {
+            Self::Newest => NEWEST_SCHEMA,
+            Self::History => HISTORY_SCHEMA,
+        }
+    }
+
+    fn tables(self) -> &'static Tables {
+        match self {
+            Self::Newest => &[
+                ("log", LOG_COLUMNS),
+                ("entry", "log, hash, record, is_tombstone, checksum"),
+            ],
+            Self::History => &[
+                ("log", LOG_COLUMNS),
+                ("entry", "log, hash, postings, checksum"),
+            ],
+        }
+    }
+}
 
 /// The hash that represents a key. At this length, collisions do not occur in practice.
 pub(super) type Hash = [u8; 16];
@@ -57,6 +110,7 @@ type Slot = Arc<Mutex<Option<Connection>>>;
 
 /// The key index file, with one connection for the task that writes it and one for lookups.
 pub(super) struct IndexFile {
+    pub(super) kind: Kind,
     path: PathBuf,
     /// A hash that identifies the index's volume, storage key and file format. The file stores it
     /// too, so a mismatch shows that the file belongs to another volume, key or format.
@@ -72,8 +126,9 @@ pub(super) struct IndexFile {
 impl IndexFile {
     /// Opens the index file. The file holds one index for each indexed replica. Also returns the
     /// saved state of these indexes, ordered by id. This call blocks the thread on disk access.
-    pub(super) fn open(path: PathBuf, check: Hash) -> (Self, Vec<SavedLog>) {
-        let loaded = path.exists().then(|| load(&path, check));
+    pub(super) fn open(paths: &Paths, kind: Kind, check: Hash) -> (Self, Vec<SavedLog>) {
+        let path = kind.path(paths).to_owned();
+        let loaded = path.exists().then(|| load(&path, kind, check));
         let is_broken = matches!(loaded, Some(Err(_)));
         if let Some(Err(error)) = &loaded {
             tracing::warn!(%error, path = %path.display(), "the key index cannot be used, and is rebuilt");
@@ -89,6 +144,7 @@ impl IndexFile {
         let [writer, reader] = [writer, reader].map(|connection| Arc::new(Mutex::new(connection)));
         (
             Self {
+                kind,
                 path,
                 check,
                 writer,
@@ -121,17 +177,18 @@ impl IndexFile {
             return Ok(());
         }
         let path = self.path.clone();
-        let check = self.check;
+        let (kind, check) = (self.kind, self.check);
         let created = self.with(&self.writer, move |slot| {
             delete(&path)?;
             let new = Connection::open(&path)?;
             new.execute_batch(SCHEMA)?;
+            new.execute_batch(kind.schema())?;
             new.execute(
                 "INSERT INTO identity VALUES (?1, ?2)",
-                (check, digest::compute(&new, TABLES)?),
+                (check, digest::compute(&new, kind.tables())?),
             )?;
             new.execute_batch("COMMIT")?;
-            let (writer, reader, _) = load(&path, check)?;
+            let (writer, reader, _) = load(&path, kind, check)?;
             *slot = Some(writer);
             Ok(reader)
         });
@@ -153,10 +210,11 @@ impl IndexFile {
     }
 
     pub(super) async fn scrub(&self) -> Result<(), StoreError> {
-        let scrubbed = self.with(&self.writer, |writer| {
+        let kind = self.kind;
+        let scrubbed = self.with(&self.writer, move |writer| {
             let Some(sql) = writer else { return Ok(()) };
             sql.execute_batch("PRAGMA shrink_memory")?;
-            verify_all(sql)
+            verify_all(sql, kind)
         });
         scrubbed.await
     }
@@ -179,6 +237,21 @@ impl IndexFile {
         .await
     }
 
+    /// Runs a query, for a caller that can do without the index and therefore does not wait for it.
+    pub(super) async fn read_if_verified<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&Connection) -> rusqlite::Result<T> + Send + 'static,
+    ) -> Option<T> {
+        if self.is_broken() || !self.verified.initialized() {
+            return None;
+        }
+        let read = self.with(&self.reader, |reader| {
+            let snapshot = reader.as_mut().map(Connection::transaction).transpose()?;
+            snapshot.as_deref().map(query).transpose()
+        });
+        read.await.ok()?
+    }
+
     /// Writes the row of one replica in the table `log`, together with the given index entries, in
     /// one transaction.
     pub(super) async fn save(
@@ -186,23 +259,9 @@ impl IndexFile {
         log: SavedLog,
         entries: Vec<(Hash, Entry)>,
     ) -> Result<(), StoreError> {
-        let SavedLog {
-            id,
-            partition,
-            part,
-            progress,
-        } = log;
-        let (last, epoch) = progress.last.unwrap_or_default();
+        let id = log.id;
         let saved = self.write(move |sql| {
-            sql.prepare_cached("INSERT OR REPLACE INTO log VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)")?.execute(params![
-                id,
-                partition.topic.0.as_bytes(),
-                partition.partition,
-                part,
-                integer(progress.stable_end),
-                integer(last),
-                epoch.0,
-            ])?;
+            write_log(sql, log)?;
             let mut insert = sql.prepare_cached(
                 "INSERT INTO entry VALUES (?1, ?2, ?3, ?4, checksum(?1, ?2, ?3, ?4)) ON CONFLICT DO UPDATE
                  SET record = excluded.record, is_tombstone = excluded.is_tombstone, checksum = excluded.checksum
@@ -223,6 +282,11 @@ impl IndexFile {
         start: Offset,
         tombstones_end: Offset,
     ) -> Result<(), StoreError> {
+        if self.kind == Kind::History {
+            while self.write(move |sql| sweep_windows(sql, id, start)).await? {}
+            return Ok(());
+        }
+
         let bounds =
             [start, tombstones_end].map(|offset| i64::try_from(offset).unwrap_or(i64::MAX));
         let mut next = Some(Vec::new());
@@ -248,7 +312,7 @@ impl IndexFile {
 
     /// Runs `work` in one write transaction. If the index file does not exist, skips `work` and
     /// returns `T::default()`.
-    async fn write<T: Default + Send + 'static>(
+    pub(super) async fn write<T: Default + Send + 'static>(
         &self,
         work: impl FnOnce(&Connection) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, StoreError> {
@@ -286,9 +350,28 @@ impl IndexFile {
     }
 }
 
+pub(super) fn write_log(sql: &Connection, log: SavedLog) -> rusqlite::Result<()> {
+    let (last, epoch) = log.progress.last.unwrap_or_default();
+    sql.prepare_cached("INSERT OR REPLACE INTO log VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)")?
+        .execute(params![
+            log.id,
+            log.partition.topic.0.as_bytes(),
+            log.partition.partition,
+            log.part,
+            integer(log.progress.stable_end),
+            integer(last),
+            epoch.0,
+        ])
+        .map(drop)
+}
+
 /// Opens an existing index file. Returns the write connection, the read connection, and the rows of
 /// the table `log`, one for each indexed replica.
-fn load(path: &Path, check: Hash) -> rusqlite::Result<(Connection, Connection, Vec<SavedLog>)> {
+fn load(
+    path: &Path,
+    kind: Kind,
+    check: Hash,
+) -> rusqlite::Result<(Connection, Connection, Vec<SavedLog>)> {
     let connect = |flags: OpenFlags| -> rusqlite::Result<Connection> {
         let connection =
             Connection::open_with_flags(path, flags | OpenFlags::SQLITE_OPEN_NO_MUTEX)?;
@@ -305,7 +388,7 @@ fn load(path: &Path, check: Hash) -> rusqlite::Result<(Connection, Connection, V
         )));
     }
     digest::define_functions(&writer)?;
-    digest::track(&writer, TABLES, stored_digest(&writer)?)?;
+    digest::track(&writer, kind.tables(), stored_digest(&writer)?)?;
 
     let saved = |row: &rusqlite::Row<'_>| -> rusqlite::Result<SavedLog> {
         let stable_end = unsigned(row, 4)?;
@@ -330,21 +413,31 @@ fn load(path: &Path, check: Hash) -> rusqlite::Result<(Connection, Connection, V
 }
 
 /// Verifies the file, if there is one, without changing it.
-pub(in crate::store) fn verify(path: &Path) -> Result<(), OpenError> {
+pub(in crate::store) fn verify(paths: &Paths, kind: Kind) -> Result<(), OpenError> {
+    let path = kind.path(paths);
     if !path.exists() {
         return Ok(());
     }
-    verify_all(&open_reader(path)?).map_err(|source| OpenError::sqlite(path, source))
+    verify_all(&open_reader(path)?, kind).map_err(|source| OpenError::sqlite(path, source))
 }
 
-fn verify_all(sql: &Connection) -> rusqlite::Result<()> {
+fn verify_all(sql: &Connection, kind: Kind) -> rusqlite::Result<()> {
     let sql = sql.unchecked_transaction()?;
     digest::verify_pages(&sql)?;
-    digest::verify(digest::compute(&sql, TABLES)?, stored_digest(&sql)?)
+    digest::verify(digest::compute(&sql, kind.tables())?, stored_digest(&sql)?)
 }
 
 fn stored_digest(sql: &Connection) -> rusqlite::Result<i64> {
     sql.query_row("SELECT digest FROM identity", [], |row| row.get(0))
+}
+
+fn find(sql: &Connection, id: i64, hash: Hash) -> rusqlite::Result<Option<Entry>> {
+    find_row(sql, id, &hash, |row| {
+        Ok(Entry {
+            offset: unsigned(row, 2)?,
+            is_tombstone: row.get(3)?,
+        })
+    })
 }
 
 /// Looks up an entry, and verifies the checksums of the rows next to the search position.
@@ -352,7 +445,12 @@ fn stored_digest(sql: &Connection) -> rusqlite::Result<i64> {
 /// A corrupt key can misdirect SQLite's B-tree search, so that an existing entry is not found. Such
 /// a search ends next to the corrupt key. A result of "not found" is therefore trusted only if the
 /// rows on both sides of the search position are intact.
-fn find(sql: &Connection, id: i64, hash: Hash) -> rusqlite::Result<Option<Entry>> {
+pub(super) fn find_row<T>(
+    sql: &Connection,
+    id: i64,
+    hash: &[u8],
+    read: impl Fn(&rusqlite::Row<'_>) -> rusqlite::Result<T>,
+) -> rusqlite::Result<Option<T>> {
     const NEIGHBORS: [&str; 2] = [
         "SELECT * FROM entry WHERE (log, hash) >= (?1, ?2) ORDER BY log, hash LIMIT 1",
         "SELECT * FROM entry WHERE (log, hash) < (?1, ?2) ORDER BY log DESC, hash DESC LIMIT 1",
@@ -360,11 +458,8 @@ fn find(sql: &Connection, id: i64, hash: Hash) -> rusqlite::Result<Option<Entry>
     for query in NEIGHBORS {
         let found = sql.prepare_cached(query)?.query_row((id, hash), |row| {
             digest::verify_row("entry", row)?;
-            let key: (i64, Hash) = (row.get(0)?, row.get(1)?);
-            Ok((key == (id, hash)).then_some(Entry {
-                offset: unsigned(row, 2)?,
-                is_tombstone: row.get(3)?,
-            }))
+            let is_match = row.get::<_, i64>(0)? == id && row.get_ref(1)? == ValueRef::Blob(hash);
+            is_match.then(|| read(row)).transpose()
         });
         if let Some(entry) = found.optional()?.flatten() {
             return Ok(Some(entry));
@@ -404,4 +499,13 @@ fn sweep_from(
         tombstones_end,
     ))?;
     Ok(next)
+}
+
+/// Deletes some buckets of the windows that lie wholly below `start`. Returns whether it found any.
+fn sweep_windows(sql: &Connection, id: i64, start: Offset) -> rusqlite::Result<bool> {
+    let mut delete = sql.prepare_cached(
+        "DELETE FROM entry WHERE log = ?1 AND hash IN
+         (SELECT hash FROM entry WHERE log = ?1 AND hash < ?2 ORDER BY hash LIMIT ?3)",
+    )?;
+    Ok(delete.execute((id, bucket_key(window_of(start).start, 0), SWEEP_BUCKETS))? > 0)
 }

@@ -2,7 +2,7 @@
 //! functions.
 
 use super::KeyIndex;
-use super::file::SavedLog;
+use super::file::{Kind, SavedLog};
 use crate::store::error::StoreError;
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::limits::KEY_INDEX_UNSAVED_MAX;
@@ -116,10 +116,16 @@ impl KeyIndex {
     }
 
     async fn save(&self, partition: TopicPartition) -> Result<(), StoreError> {
+        match self.file.kind {
+            Kind::Newest => self.save_newest(partition).await,
+            Kind::History => self.save_postings(partition).await,
+        }
+    }
+
+    async fn save_newest(&self, partition: TopicPartition) -> Result<(), StoreError> {
         let (mark, saved, entries) = {
             let state = self.state.lock().await;
-            let is_changed = |log: &&super::Log| log.saved.unwrap_or_default() != log.mark.progress;
-            let Some(log) = state.logs.get(&partition).filter(is_changed) else {
+            let Some(log) = state.changed(partition) else {
                 return Ok(());
             };
             let entries: Vec<_> = log

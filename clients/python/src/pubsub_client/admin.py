@@ -30,6 +30,7 @@ _SETTINGS = (
     "dedup_window_ms",
     "compression",
     "unclean_election",
+    "index_keys",
     "partitioner",
     "kafka_settings",
     "owner",
@@ -152,7 +153,7 @@ class Admin:
         """Create a topic and wait until its replicas are in sync; one with the same settings may be there (`created`).
 
         `ready` in the answer is false if they were not in time, as while a broker is down: the topic is there all the same.
-        Further settings are `min_isr`, `retention_ms`, `retention_bytes`, `compact`, `max_record_bytes`, `dedup_window_ms`,
+        Further settings are `min_isr`, `retention_ms`, `retention_bytes`, `compact`, `index_keys`, `max_record_bytes`, `dedup_window_ms`,
         `unclean_election`, `partitioner`, `kafka_settings`, `owner`, and `retention_groups` (a list of groups: a record is deleted once
         all of them have finished it, instead of by age). Raises TopicExists for other settings.
         """

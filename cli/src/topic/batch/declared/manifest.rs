@@ -41,6 +41,7 @@ struct Spec {
     max_record_bytes: Option<u64>,
     compression: Compression,
     unclean_election: bool,
+    index_keys: bool,
     partitioner: Option<Partitioner>,
     #[serde(deserialize_with = "duration")]
     dedup_window: Option<u64>,
@@ -119,6 +120,7 @@ impl Manifest {
                 Compression::Zstd => Some(record::Compression::Zstd),
             })
             .with_unclean_election(spec.unclean_election.then_some(true))
+            .with_index_keys(spec.index_keys.then_some(true))
             .with_partitioner(partitioner)
             .with_dedup_window_ms(spec.dedup_window.map(Some))
     }
