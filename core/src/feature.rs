@@ -112,6 +112,8 @@ pub enum Feature {
     DeliveryTimeouts,
     /// The image holds the order in which topics were created.
     TopicAges,
+    /// Brokers parse packed event ids.
+    PackedIds,
     /// A topic can have the setting `index_keys`.
     KeyHistoryIndex,
 }
@@ -170,6 +172,7 @@ impl Feature {
             | Self::NegativeOffsets
             | Self::SelectorRemoval
             | Self::TopicAges
+            | Self::PackedIds
             | Self::KeyHistoryIndex
             | Self::ReservedSelectors => 10,
         }

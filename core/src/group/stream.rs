@@ -15,11 +15,14 @@
 //! notifies the client, and commits the records that it has sent. The next request to the
 //! coordinator releases the partition.
 
+mod event_id;
+
+pub use event_id::{EventId, IdForm, write_id};
+
 use super::Held;
 use crate::ids::{Offset, TopicId};
-use crate::mirror::Inherited;
+use event_id::{before, behind};
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 /// How a stream's offsets are committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,87 +79,6 @@ struct Position {
     leaving: Option<bool>,
 }
 
-/// The id of a stream event, which a client sends back when it reconnects. It holds the offset of
-/// the last event in each partition, and identifies the topic.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct EventId {
-    /// For each partition, the offset of the last record that the client received (−1 for none).
-    places: BTreeMap<u32, i64>,
-    /// The low 32 bits of the topic id, if the event id includes them.
-    mark: Option<u32>,
-    /// The topic's partition count when the client started streaming, if the event id includes it.
-    partitions: Option<u32>,
-}
-
-impl EventId {
-    /// Parses an id in the format of [`Stream::write_id`]: `partition:offset,…@mark.partitions`.
-    /// The parts after the offsets are optional. Returns `None` if the text is not a valid id.
-    pub fn parse(text: &str) -> Option<Self> {
-        let (places, of) = text
-            .split_once('@')
-            .map_or((text, None), |(places, of)| (places, Some(of)));
-        let (mark, partitions) = match of.map(|of| of.split_once('.').unwrap_or((of, ""))) {
-            None => (None, None),
-            Some((mark, "")) => (Some(mark), None),
-            Some((mark, count)) => (Some(mark), Some(count.parse().ok()?)),
-        };
-        let mark = mark
-            .map(|mark| u32::from_str_radix(mark, 16))
-            .transpose()
-            .ok()?;
-        let place = |pair: &str| {
-            let (partition, offset) = pair.split_once(':')?;
-            let offset: i64 = offset
-                .parse()
-                .ok()
-                .filter(|offset| (-1..i64::MAX).contains(offset))?;
-            Some((partition.parse().ok()?, offset))
-        };
-        Some(Self {
-            places: places.split(',').map(place).collect::<Option<_>>()?,
-            mark,
-            partitions,
-        })
-    }
-
-    /// If the id belongs to the source of the promoted mirror `topic`, makes it an id of `topic`.
-    pub fn inherit(&mut self, topic: TopicId, inherited: &Inherited) {
-        if self.mark != Some(mark_of(inherited.source)) {
-            return;
-        }
-
-        self.mark = Some(mark_of(topic));
-        for (partition, last) in &mut self.places {
-            let end = inherited.ends.get(*partition as usize);
-            *last = before(end.copied().unwrap_or(0)).min(*last);
-        }
-    }
-
-    /// Returns the partition count of `topic` when the client started streaming, if the id includes
-    /// it and belongs to that topic.
-    pub fn partitions_of(&self, topic: TopicId) -> Option<u32> {
-        self.partitions
-            .filter(|_| self.mark == Some(mark_of(topic)))
-    }
-
-    /// Returns the client's last offset in each partition of `topic`. If the topic was recreated
-    /// under the same name, every offset is −1, because the client has received nothing from the
-    /// new topic.
-    pub fn places_in(self, topic: TopicId, partitions: u32) -> BTreeMap<u32, i64> {
-        match self.mark {
-            Some(other) if other != mark_of(topic) => {
-                (0..partitions).map(|partition| (partition, -1)).collect()
-            }
-            Some(_) | None => self.places,
-        }
-    }
-}
-
-/// Returns the part of a topic id that event ids include.
-fn mark_of(topic: TopicId) -> u32 {
-    u32::try_from(topic.0.as_u128() & u128::from(u32::MAX)).expect("32 bits")
-}
-
 /// The partitions that a stream reads, and its progress in each.
 #[derive(Clone, Debug)]
 pub struct Stream {
@@ -170,16 +92,6 @@ pub struct Stream {
     resumed: BTreeMap<u32, i64>,
     member_epoch: Option<u64>,
     places: BTreeMap<u32, Position>,
-}
-
-/// Returns the offset after `offset`.
-fn behind(offset: i64) -> Offset {
-    u64::try_from(offset.saturating_add(1)).unwrap_or_default()
-}
-
-/// Returns the offset before `offset` (−1 for none).
-fn before(offset: Offset) -> i64 {
-    i64::try_from(offset).unwrap_or(i64::MAX) - 1
 }
 
 impl Stream {
@@ -416,7 +328,8 @@ impl Stream {
 
     /// Writes the id of the next event, which holds the client's last offset in every partition.
     /// See [`EventId::parse`]. Writes nothing if there are no partitions.
-    pub fn write_id(&self, out: &mut String) {
+    pub fn write_id(&self, out: &mut String, form: IdForm) {
+        let of = (self.topic, self.partitions);
         let read = self
             .places
             .iter()
@@ -425,24 +338,11 @@ impl Stream {
 
         // This runs for every delivery, so the usual case allocates nothing.
         if self.resumed.is_empty() {
-            self.write_offsets(out, read);
+            write_id(out, form, of, read);
         } else {
             let mut all = self.resumed.clone();
             all.extend(read);
-            self.write_offsets(out, all.into_iter());
-        }
-    }
-
-    fn write_offsets(&self, out: &mut String, offsets: impl Iterator<Item = (u32, i64)>) {
-        let mut separator = "";
-        for (partition, offset) in offsets {
-            write!(out, "{separator}{partition}:{offset}").expect("text can be written to memory");
-            separator = ",";
-        }
-
-        if !separator.is_empty() {
-            write!(out, "@{:x}.{}", mark_of(self.topic), self.partitions)
-                .expect("text can be written to memory");
+            write_id(out, form, of, all.into_iter());
         }
     }
 }

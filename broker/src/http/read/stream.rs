@@ -68,6 +68,8 @@ use std::sync::Arc;
             May be repeated"),
         ("filter" = Option<Vec<String>>, Query, description = "A condition: `header:NAME=TEXT`, `header:NAME^=TEXT`, `key=TEXT` \
             or `key^=TEXT`. If repeated, all must hold"),
+        ("format" = Option<String>, Query, description = "`full` (default), or `compact`: ids are short and opaque, \
+            `control` events have only totals, and the first id comes with a `start` event"),
         ("token" = Option<String>, Query, description = "A token for an end user. No other kind is accepted in the URL"),
         ("last_event_id" = Option<String>, Query, description = "Continue after this event, unless the header \
             `Last-Event-ID` is set. A new `EventSource` cannot set that header"),
@@ -130,6 +132,7 @@ async fn open_topic(app: &App, name: &str, call: Call) -> ServiceResult<Response
         ("key" = Option<Vec<String>>, Query, description = "As for one topic"),
         ("key_prefix" = Option<Vec<String>>, Query, description = "As for one topic"),
         ("filter" = Option<Vec<String>>, Query, description = "As for one topic"),
+        ("format" = Option<String>, Query, description = "As for one topic"),
         ("last_event_id" = Option<String>, Query, description = "As for one topic"),
         ("Last-Event-ID" = Option<String>, Header, description = "Continue after this event; browsers send it when they reconnect"),
     ),

@@ -5,6 +5,7 @@
 //! of its topics. Any other stream reads from the log, renews its membership and commits offsets.
 
 mod at_tail;
+pub(crate) mod format;
 mod from_log;
 pub(crate) mod lanes;
 mod member;
@@ -21,8 +22,10 @@ use crate::service::read::reader::{Identity, ReaderSession, Selecting};
 use crate::service::read::tails::Encode;
 use crate::service::topics::Topic;
 use at_tail::AtTail;
+use format::{Format, Ids};
 use from_log::LastRead;
 use lanes::{Lane, Lanes};
+use pubsub_core::feature::Feature;
 use pubsub_core::filter::Filter;
 use pubsub_core::group::Reader;
 use pubsub_core::group::selectors::Matches;
@@ -73,6 +76,7 @@ pub(crate) struct StreamOptions {
     pub(crate) limits: (u32, usize),
     /// Encodes the records of [`Event::Shared`].
     pub(crate) encode: Encode,
+    pub(crate) format: Format,
 }
 
 /// The next event to send to a stream's client. For records, the caller must update
@@ -129,7 +133,7 @@ impl Follower {
         wanted: StreamOptions,
         cx: Context,
     ) -> ServiceResult<(Box<Self>, Vec<(usize, Rebalanced)>)> {
-        let lanes = match source {
+        let mut lanes = match source {
             Source::Topic(topic, resumed) => {
                 cx.may_consume(topic.name.as_str(), wanted.who.reader.group())?;
                 if resumed.is_none() {
@@ -141,6 +145,11 @@ impl Follower {
                 select_first(&service, &cx, selector, resumed, &wanted).await?
             }
         };
+
+        let can_pack = !lanes.has_selector()
+            && wanted.only.is_none()
+            && service.all_support(Feature::PackedIds);
+        lanes.ids = Ids::new(wanted.format, can_pack);
 
         let now = Instant::now();
         let mut follower = Box::new(Self {

@@ -21,7 +21,7 @@ fn places(id: &str) -> BTreeMap<u32, i64> {
 
 fn id(stream: &Stream) -> String {
     let mut id = String::new();
-    stream.write_id(&mut id);
+    stream.write_id(&mut id, IdForm::Listed);
     id
 }
 

@@ -16,12 +16,12 @@ use tokio::time::Instant;
 
 /// Returns the body of a stream that has just been opened with these `changes` to its partitions.
 pub(super) fn of(
-    follower: Box<Follower>,
+    mut follower: Box<Follower>,
     changes: Vec<(usize, Rebalanced)>,
     slot: Slot,
     retry_ms: usize,
 ) -> Body {
-    let mut greeting = write::place_mark(&follower.lanes, retry_ms);
+    let mut greeting = write::place_mark(&mut follower.lanes, retry_ms);
     if follower.is_member() {
         // A standby gets the event too, without any partitions.
         let mut all =
@@ -29,7 +29,7 @@ pub(super) fn of(
         for (lane, change) in changes {
             all[lane].1 = change;
         }
-        greeting.extend(write::rebalance(&follower.lanes, all));
+        greeting.extend(write::rebalance(&mut follower.lanes, all));
     }
 
     let writer = Writer {

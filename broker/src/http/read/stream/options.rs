@@ -2,9 +2,11 @@
 
 use crate::http::read::json::{Layout, write_record};
 use crate::http::serve::Call;
+use crate::http::serve::call::accepts;
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::read::reader::{Identity, instance, reader};
 use crate::service::read::stream::StreamOptions;
+use crate::service::read::stream::format::Format;
 use http::HeaderMap;
 use pubsub_core::group::stream::Commits;
 use pubsub_core::ids::{ConsumerId, GroupId};
@@ -100,6 +102,15 @@ pub(super) fn parse(call: &Call) -> ServiceResult<StreamOptions> {
             "omit group_id and consumer_id when you use a filter, and resume with Last-Event-ID";
         query.fault("value_error", "filter", msg);
     }
+    // Clients ask in the header, because older brokers would reject the parameter.
+    let format = if accepts(&call.headers, "format=minimal") {
+        Format::Minimal
+    } else {
+        let choices = [("full", Format::Full), ("compact", Format::Compact)];
+        query
+            .choice("format", &choices, "use full or compact")
+            .unwrap_or_default()
+    };
     query.finish()?;
 
     let reader = reader(group, consumer.as_ref())?;
@@ -117,6 +128,7 @@ pub(super) fn parse(call: &Call) -> ServiceResult<StreamOptions> {
         commits,
         filter: Arc::new(filter),
         limits,
+        format,
         encode: |out, partition, record| write_record(out, partition, record, Layout::Line),
     })
 }

@@ -4,6 +4,7 @@ use crate::http::read::json::{Layout, write_record, write_value};
 use crate::service::error::ServiceError;
 use crate::service::read::fetch::Cursor;
 use crate::service::read::page::Page;
+use crate::service::read::stream::format::Format;
 use crate::service::read::stream::lanes::{Lane, Lanes};
 use pubsub_core::filter::Filter;
 use pubsub_core::group::stream::Rebalanced;
@@ -32,7 +33,7 @@ pub(super) fn retry_ms(open_streams: usize) -> usize {
 }
 
 /// Writes the `id` line with the stream's current position.
-fn write_id(out: &mut Vec<u8>, lanes: &Lanes) {
+fn write_id(out: &mut Vec<u8>, lanes: &mut Lanes) {
     let mut id = String::with_capacity(64);
     lanes.write_id(&mut id);
 
@@ -43,20 +44,19 @@ fn write_id(out: &mut Vec<u8>, lanes: &Lanes) {
         out.extend_from_slice(id.as_bytes());
         out.push(b'\n');
     }
+    lanes.ids.note_sent(id);
 }
 
 /// Encodes one event of type `kind` for each item of `data`. The first has the stream's id. If there
 /// is no item, a message with only the id keeps the connection alive.
-fn events(kind: &str, lanes: &Lanes, data: impl Iterator<Item = impl Serialize>) -> Vec<u8> {
+fn events(kind: &str, lanes: &mut Lanes, data: Vec<impl Serialize>) -> Vec<u8> {
     let mut out = Vec::with_capacity(256);
-    for (index, data) in data.enumerate() {
+    for (index, data) in data.into_iter().enumerate() {
         out.extend_from_slice(format!("event: {kind}\n").as_bytes());
         if index == 0 {
             write_id(&mut out, lanes);
         }
-        out.extend_from_slice(b"data: ");
-        write_value(&mut out, data);
-        out.extend_from_slice(b"\n\n");
+        write_data(&mut out, data);
     }
 
     if out.is_empty() {
@@ -66,11 +66,15 @@ fn events(kind: &str, lanes: &Lanes, data: impl Iterator<Item = impl Serialize>)
     out
 }
 
-/// Returns a server-sent message without data, which only sets the client's last event id and
+/// Returns the first message, which sets the client's last event id and
 /// reconnect delay. If the connection breaks before the first record, the client can resume from
 /// this id without missing any records.
-pub(super) fn place_mark(lanes: &Lanes, retry_ms: usize) -> Vec<u8> {
+pub(super) fn place_mark(lanes: &mut Lanes, retry_ms: usize) -> Vec<u8> {
     let mut out = format!("retry: {retry_ms}\n").into_bytes();
+    if lanes.ids.format != Format::Full {
+        // The handlers of an `EventSource` see only messages that have data.
+        out.extend_from_slice(b"event: start\ndata: {}\n");
+    }
     write_id(&mut out, lanes);
     out.push(b'\n');
     out
@@ -93,7 +97,7 @@ pub(super) fn failed(error: &ServiceError, retry_ms: usize) -> Vec<u8> {
 }
 
 /// Writes a `rebalance` event for each changed lane, with the partitions that a member reads.
-pub(super) fn rebalance(lanes: &Lanes, changes: Vec<(usize, Rebalanced)>) -> Vec<u8> {
+pub(super) fn rebalance(lanes: &mut Lanes, changes: Vec<(usize, Rebalanced)>) -> Vec<u8> {
     let data = changes.into_iter().map(|(lane, change)| {
         let Lane { topic, stream, .. } = &lanes[lane];
         let partitions = stream.cursors().into_iter();
@@ -111,18 +115,44 @@ pub(super) fn rebalance(lanes: &Lanes, changes: Vec<(usize, Rebalanced)>) -> Vec
             lost: change.lost,
         }
     });
+    let data = data.collect::<Vec<_>>();
     events("rebalance", lanes, data)
 }
 
 /// Writes a `control` event for each lane, with the client's offsets and lag, and then any warnings.
-pub(super) fn control(lanes: &Lanes) -> Vec<u8> {
-    let mut out = events("control", lanes, lanes.iter().map(standing));
+pub(super) fn control(lanes: &mut Lanes) -> Vec<u8> {
+    let standings = Vec::from_iter(lanes.iter().map(standing));
+    let mut out = match lanes.ids.format {
+        Format::Full => events("control", lanes, standings),
+        Format::Compact | Format::Minimal => short_control(lanes, &standings),
+    };
     for message in lanes.warnings() {
         out.extend_from_slice(b"event: warning\ndata: {\"message\":");
         write_value(&mut out, message);
         out.extend_from_slice(b"}\n\n");
     }
     out
+}
+
+/// Writes one `control` event with the totals of all lanes.
+fn short_control(lanes: &mut Lanes, standings: &[StreamStanding]) -> Vec<u8> {
+    let mut out = b"event: control\n".to_vec();
+    let mut id = String::new();
+    lanes.write_id(&mut id);
+    if lanes.ids.is_due_with_control(&id) {
+        write_id(&mut out, lanes);
+    }
+
+    let lag: u64 = standings.iter().map(|it| it.lag).sum();
+    write_data(&mut out, serde_json::json!({"lag": lag}));
+    out
+}
+
+/// Writes an event's `data` line, and ends the event.
+fn write_data(out: &mut Vec<u8>, data: impl Serialize) {
+    out.extend_from_slice(b"data: ");
+    write_value(out, data);
+    out.extend_from_slice(b"\n\n");
 }
 
 fn standing(lane: &Lane) -> StreamStanding {
@@ -157,7 +187,9 @@ fn record(
 ) {
     lanes[lane].stream.sent(partition, offset);
     out.extend_from_slice(b"event: record\n");
-    write_id(out, lanes);
+    if lanes.ids.is_due_with_record() {
+        write_id(out, lanes);
+    }
     out.extend_from_slice(b"data: ");
     write_object(out);
 
@@ -354,7 +386,7 @@ mod tests {
     fn a_standing_adds_the_lag_of_all_partitions() {
         let mut lanes = lanes(2);
         lanes[0].high_watermarks = BTreeMap::from([(0, 14), (1, 10)]);
-        let text = String::from_utf8(control(&lanes)).unwrap();
+        let text = String::from_utf8(control(&mut lanes)).unwrap();
         let data = text
             .lines()
             .find_map(|line| line.strip_prefix("data: "))

@@ -1,6 +1,7 @@
 //! The topics of one stream, with its progress in each, and the event ids that describe it.
 
 use super::StreamOptions;
+use super::format::Ids;
 use crate::service::read::selection::Selection;
 use crate::service::topics::Topic;
 use pubsub_core::group::Reader;
@@ -99,16 +100,18 @@ impl Selected {
 }
 
 /// The lanes of a stream. A stream of one topic has exactly one.
+#[derive(Default)]
 pub(crate) struct Lanes {
     lanes: Vec<Lane>,
     selected: Option<Box<Selected>>,
+    pub(crate) ids: Ids,
 }
 
 impl From<Lane> for Lanes {
     fn from(lane: Lane) -> Self {
         Self {
             lanes: vec![lane],
-            selected: None,
+            ..Self::default()
         }
     }
 }
@@ -154,8 +157,8 @@ impl Lanes {
             warning: None,
         };
         Self {
-            lanes: Vec::new(),
             selected: Some(Box::new(selected)),
+            ..Self::default()
         }
     }
 
@@ -241,7 +244,7 @@ impl Lanes {
     /// position is too large for an id.
     pub(crate) fn write_id(&self, out: &mut String) {
         let Some(selected) = &self.selected else {
-            return self.lanes[0].stream.write_id(out);
+            return self.lanes[0].stream.write_id(out, self.ids.form());
         };
         if !selected.has_ids {
             return;

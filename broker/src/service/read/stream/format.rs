@@ -1,0 +1,72 @@
+//! Decides which events of a stream carry an id, and in which form.
+
+use pubsub_core::group::stream::IdForm;
+
+/// The bytes of ids that a short `control` event carries on average.
+const ID_BYTES_PER_CONTROL: usize = 50;
+/// The maximum number of consecutive records without an id. The client appends each to its own.
+const RECORDS_WITHOUT_ID_MAX: u32 = 50;
+
+/// How much a stream's events say.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Format {
+    #[default]
+    Full,
+    /// Ids are packed, and `control` events are short.
+    Compact,
+    /// Most records also have no id, so the client must track its position.
+    Minimal,
+}
+
+/// What a stream's client knows of its id.
+#[derive(Default)]
+pub(crate) struct Ids {
+    pub(crate) format: Format,
+    /// Whether any broker could resume this stream from a packed id with appended records.
+    can_pack: bool,
+    /// The last id that was sent, unless the format is [`Format::Full`].
+    sent: String,
+    records_without: u32,
+    controls_without: usize,
+}
+
+impl Ids {
+    pub(super) fn new(format: Format, can_pack: bool) -> Self {
+        Self {
+            format,
+            can_pack,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn form(&self) -> IdForm {
+        if self.can_pack && self.format != Format::Full {
+            IdForm::Packed
+        } else {
+            IdForm::Listed
+        }
+    }
+
+    pub(crate) fn note_sent(&mut self, id: String) {
+        if self.format != Format::Full {
+            self.sent = id;
+            self.records_without = 0;
+            self.controls_without = 0;
+        }
+    }
+
+    /// Counts a record, and returns whether it needs an id.
+    pub(crate) fn is_due_with_record(&mut self) -> bool {
+        if self.format != Format::Minimal || !self.can_pack || self.sent.is_empty() {
+            return true;
+        }
+        self.records_without += 1;
+        self.records_without > RECORDS_WITHOUT_ID_MAX
+    }
+
+    /// Counts a short `control` event, and returns whether it is worth sending `id` with it.
+    pub(crate) fn is_due_with_control(&mut self, id: &str) -> bool {
+        self.controls_without += 1;
+        id != self.sent && self.controls_without >= id.len() / ID_BYTES_PER_CONTROL
+    }
+}

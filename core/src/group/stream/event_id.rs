@@ -1,0 +1,247 @@
+//! The ids of a stream's events.
+//!
+//! An id is `OFFSETS@MARK.PARTITIONS`, in which everything after the offsets is optional. They are
+//! either listed as `partition:offset,…`, or packed. A client may append `~partition:offset` for
+//! each record that it has received since.
+
+use crate::ids::{Offset, TopicId};
+use crate::limits::PARTITIONS_MAX;
+use crate::mirror::Inherited;
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+/// Packed offsets begin with this letter. Each partition then has one number: the difference from
+/// the previous partition, with the sign in its lowest bit.
+const PACKED: char = 'p';
+/// Each digit holds five bits of a number, lowest first. One of the second half is not the last.
+const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+const BASE: u8 = 32;
+/// The packed offset of a partition that the id does not have.
+const ABSENT: i64 = -2;
+
+/// How an id holds its offsets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IdForm {
+    Listed,
+    /// Brokers before 0.5.0 cannot parse this form.
+    Packed,
+}
+
+/// The id of a stream event, which a client sends back when it reconnects. It holds the offset of
+/// the last event in each partition, and identifies the topic.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct EventId {
+    /// For each partition, the offset of the last record that the client received (−1 for none).
+    places: BTreeMap<u32, i64>,
+    /// The low 32 bits of the topic id, if the event id includes them.
+    mark: Option<u32>,
+    /// The topic's partition count when the client started streaming, if the event id includes it.
+    partitions: Option<u32>,
+}
+
+impl EventId {
+    /// Returns `None` if the text is not a valid id.
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut appended = text.split('~');
+        let text = appended.next()?;
+        let (places, of) = text
+            .split_once('@')
+            .map_or((text, None), |(places, of)| (places, Some(of)));
+        let (mark, partitions) = match of.map(|of| of.split_once('.').unwrap_or((of, ""))) {
+            None => (None, None),
+            Some((mark, "")) => (Some(mark), None),
+            Some((mark, count)) => (Some(mark), Some(count.parse().ok()?)),
+        };
+        let mark = mark
+            .map(|mark| u32::from_str_radix(mark, 16))
+            .transpose()
+            .ok()?;
+        let place = |pair: &str| {
+            let (partition, offset) = pair.split_once(':')?;
+            Some((partition.parse().ok()?, offset.parse().ok()?))
+        };
+        let mut places = match places.strip_prefix(PACKED) {
+            Some(packed) => unpack(packed)?,
+            None => places.split(',').map(place).collect::<Option<_>>()?,
+        };
+        for pair in appended {
+            places.extend([place(pair)?]);
+        }
+
+        let is_valid = places
+            .values()
+            .all(|offset| (-1..i64::MAX).contains(offset));
+        is_valid.then_some(Self {
+            places,
+            mark,
+            partitions,
+        })
+    }
+
+    /// If the id belongs to the source of the promoted mirror `topic`, makes it an id of `topic`.
+    pub fn inherit(&mut self, topic: TopicId, inherited: &Inherited) {
+        if self.mark != Some(mark_of(inherited.source)) {
+            return;
+        }
+
+        self.mark = Some(mark_of(topic));
+        for (partition, last) in &mut self.places {
+            let end = inherited.ends.get(*partition as usize);
+            *last = before(end.copied().unwrap_or(0)).min(*last);
+        }
+    }
+
+    /// Returns the partition count of `topic` when the client started streaming, if the id includes
+    /// it and belongs to that topic.
+    pub fn partitions_of(&self, topic: TopicId) -> Option<u32> {
+        self.partitions
+            .filter(|_| self.mark == Some(mark_of(topic)))
+    }
+
+    /// Returns the client's last offset in each partition of `topic`. If the topic was recreated
+    /// under the same name, every offset is −1, because the client has received nothing from the
+    /// new topic.
+    pub fn places_in(self, topic: TopicId, partitions: u32) -> BTreeMap<u32, i64> {
+        match self.mark {
+            Some(other) if other != mark_of(topic) => {
+                (0..partitions).map(|partition| (partition, -1)).collect()
+            }
+            Some(_) | None => self.places,
+        }
+    }
+}
+
+/// Returns the part of a topic id that event ids include.
+fn mark_of(topic: TopicId) -> u32 {
+    u32::try_from(topic.0.as_u128() & u128::from(u32::MAX)).expect("32 bits")
+}
+
+/// Returns the offset after `offset`.
+pub(super) fn behind(offset: i64) -> Offset {
+    u64::try_from(offset.saturating_add(1)).unwrap_or_default()
+}
+
+/// Returns the offset before `offset` (−1 for none).
+pub(super) fn before(offset: Offset) -> i64 {
+    i64::try_from(offset).unwrap_or(i64::MAX) - 1
+}
+
+/// Writes an id with the last offsets of ascending partitions. Writes nothing if there are none.
+pub fn write_id(
+    out: &mut String,
+    form: IdForm,
+    (topic, partitions): (TopicId, u32),
+    offsets: impl Iterator<Item = (u32, i64)>,
+) {
+    let mut offsets = offsets.peekable();
+    if offsets.peek().is_none() {
+        return;
+    }
+
+    match form {
+        IdForm::Packed => pack(out, offsets),
+        IdForm::Listed => {
+            let mut separator = "";
+            for (partition, offset) in offsets {
+                write!(out, "{separator}{partition}:{offset}")
+                    .expect("text can be written to memory");
+                separator = ",";
+            }
+        }
+    }
+    write!(out, "@{:x}.{partitions}", mark_of(topic)).expect("text can be written to memory");
+}
+
+fn pack(out: &mut String, offsets: impl Iterator<Item = (u32, i64)>) {
+    out.push(PACKED);
+    let mut previous = 0;
+    let mut push = |offset: i64| {
+        let difference = offset.wrapping_sub(std::mem::replace(&mut previous, offset));
+        let mut number = ((difference << 1) ^ (difference >> 63)).cast_unsigned();
+        loop {
+            let digit = number.to_le_bytes()[0] % BASE;
+            number /= u64::from(BASE);
+            if number == 0 {
+                return out.push(DIGITS[usize::from(digit)].into());
+            }
+            out.push(DIGITS[usize::from(BASE + digit)].into());
+        }
+    };
+
+    // A client can claim any partition number.
+    let mut next = 0;
+    for (partition, offset) in offsets.take_while(|(partition, _)| *partition < PARTITIONS_MAX) {
+        (next..partition).for_each(|_| push(ABSENT));
+        push(offset);
+        next = partition + 1;
+    }
+}
+
+fn unpack(text: &str) -> Option<BTreeMap<u32, i64>> {
+    let digit = |byte| {
+        (0..)
+            .zip(DIGITS)
+            .find_map(|(digit, it)| (*it == byte).then_some(digit))
+    };
+    let digits: Vec<u8> = text.bytes().map(digit).collect::<Option<_>>()?;
+    digits.last().filter(|last| **last < BASE)?;
+
+    let mut places = BTreeMap::new();
+    let mut offset = 0_i64;
+    for (partition, digits) in (0..PARTITIONS_MAX).zip(digits.split_inclusive(|it| *it < BASE)) {
+        let number = digits.iter().try_rfold(0_u64, |number, digit| {
+            Some(number.checked_mul(BASE.into())? + u64::from(digit % BASE))
+        })?;
+        offset = offset.wrapping_add((number >> 1).cast_signed() ^ -(number & 1).cast_signed());
+        if offset != ABSENT {
+            places.insert(partition, offset);
+        }
+    }
+    Some(places)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use proptest::collection::btree_map;
+    use proptest::prelude::*;
+
+    const TOPIC: TopicId = TopicId(uuid::Uuid::from_u128(0xabc));
+
+    fn written(form: IdForm, offsets: &BTreeMap<u32, i64>) -> String {
+        let mut text = String::new();
+        write_id(&mut text, form, (TOPIC, 7), offsets.clone().into_iter());
+        text
+    }
+
+    proptest! {
+        #[test]
+        fn both_forms_mean_the_same(
+            offsets in btree_map(0..PARTITIONS_MAX, prop_oneof![-1..99_i64, 0..i64::MAX], 1..20),
+        ) {
+            for form in [IdForm::Listed, IdForm::Packed] {
+                let id = EventId::parse(&written(form, &offsets)).unwrap();
+                prop_assert_eq!(id.partitions_of(TOPIC), Some(7));
+                prop_assert_eq!(&id.places, &offsets);
+            }
+        }
+    }
+
+    #[test]
+    fn the_widest_topic_fits_into_a_proxys_header() {
+        let uneven = (0..PARTITIONS_MAX).map(|it| (it, i64::from(it % 2) * 10_000_000_000));
+        assert!(written(IdForm::Packed, &uneven.collect()).len() < 7_100);
+    }
+
+    #[test]
+    fn appended_records_replace_offsets() {
+        assert_eq!(
+            EventId::parse("pKC@abc.2~1:9~2:0"),
+            EventId::parse("0:5,1:9,2:0@abc.2")
+        );
+        for text in ["p", "pK_", "pF", "p*", "pK~", "pK~0:-2", "p______________B"] {
+            assert_eq!(EventId::parse(text), None, "{text}");
+        }
+    }
+}
