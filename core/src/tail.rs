@@ -33,6 +33,7 @@ const PARSED_HEADERS_FACTOR: usize = 8;
 pub struct Entry {
     pub partition: u32,
     pub offset: Offset,
+    timestamp_ms: i64,
     /// The record as subscribers receive it.
     pub encoded: Box<[u8]>,
     /// The size that a delivery adds to the reader's quota, in bytes.
@@ -48,6 +49,7 @@ impl Entry {
         Self {
             partition,
             offset: record.offset,
+            timestamp_ms: record.timestamp_ms,
             encoded: encoded.into(),
             charged,
             key: record.key.map(Into::into),
@@ -117,8 +119,16 @@ struct Subscriber<W> {
     filter: Option<Arc<Filter>>,
     key_mask: u64,
     waker: W,
-    /// The partitions in which the subscriber is not at the end, each with its next offset.
-    pending: VecDeque<(u32, Offset)>,
+    /// The partitions in which the subscriber is not at the end, oldest first.
+    pending: VecDeque<Pending>,
+}
+
+#[derive(Clone, Copy)]
+struct Pending {
+    partition: u32,
+    next: Offset,
+    /// The time of the next matching record, or the minimum until that has been found.
+    timestamp_ms: i64,
 }
 
 impl<W: Clone> Subscriber<W> {
@@ -129,8 +139,29 @@ impl<W: Clone> Subscriber<W> {
     }
 
     fn pending_in(&self, partition: u32) -> Option<Offset> {
-        let found = self.pending.iter().find(|(number, _)| *number == partition);
-        found.map(|(_, offset)| *offset)
+        let found = self.pending.iter().find(|it| it.partition == partition);
+        found.map(|it| it.next)
+    }
+
+    /// Notes that `entry` is the next of its partition. Partitions with equal times take turns.
+    fn enqueue(&mut self, entry: &Entry) {
+        let Entry {
+            partition,
+            offset: next,
+            timestamp_ms,
+            ..
+        } = *entry;
+        let index = self
+            .pending
+            .partition_point(|it| it.timestamp_ms <= timestamp_ms);
+        self.pending.insert(
+            index,
+            Pending {
+                partition,
+                next,
+                timestamp_ms,
+            },
+        );
     }
 
     /// Notes the first of `entries` that matches, unless an earlier record is still pending.
@@ -141,7 +172,7 @@ impl<W: Clone> Subscriber<W> {
             if self.pending.is_empty() {
                 woken.push(self.waker.clone());
             }
-            self.pending.push_back((partition, entry.offset));
+            self.enqueue(entry);
         }
     }
 }
@@ -239,14 +270,19 @@ impl<W: Clone> Tail<W> {
         });
         let is_pending =
             |(partition, next): &(u32, Offset)| *next < self.windows[partition].offsets.end;
-        let pending = positions.iter().copied().filter(is_pending).collect();
+        let pending = positions.iter().copied().filter(is_pending);
+        let pending = pending.map(|(partition, next)| Pending {
+            partition,
+            next,
+            timestamp_ms: i64::MIN,
+        });
 
         self.index.insert(id, &filter);
         self.subscribers[id.0] = Some(Subscriber {
             key_mask: key_mask(&filter),
             filter: Some(filter).filter(|filter| !filter.is_empty()),
             waker,
-            pending,
+            pending: pending.collect(),
         });
         Ok(id)
     }
@@ -365,7 +401,7 @@ impl<W: Clone> Tail<W> {
     }
 
     /// Appends a subscriber's next records to `taken` while `fits` accepts them. Returns whether
-    /// more records are pending. Partitions take turns.
+    /// more records are pending. Partitions are merged by time.
     ///
     /// # Errors
     /// Fails if the subscriber is behind. The records in `taken` are still valid.
@@ -377,7 +413,10 @@ impl<W: Clone> Tail<W> {
     ) -> Result<bool, Behind> {
         let subscriber = self.subscribers[id.0].as_mut().ok_or(Behind)?;
 
-        while let Some(&(partition, next)) = subscriber.pending.front() {
+        while let Some(&Pending {
+            partition, next, ..
+        }) = subscriber.pending.front()
+        {
             let window = &self.windows[&partition];
             if next < window.offsets.start {
                 return Err(Behind);
@@ -387,8 +426,13 @@ impl<W: Clone> Tail<W> {
             let entries = window.entries.range(window.index_of(next)..);
             let candidates = entries.filter(|(bit, _)| bit & subscriber.key_mask != 0);
             for (_, entry) in candidates.filter(|(_, entry)| subscriber.wants(entry)) {
+                let other = subscriber.pending.front();
+                if other.is_some_and(|other| other.timestamp_ms < entry.timestamp_ms) {
+                    subscriber.enqueue(entry);
+                    break;
+                }
                 if !fits(entry) {
-                    subscriber.pending.push_back((partition, entry.offset));
+                    subscriber.enqueue(entry);
                     return Ok(true);
                 }
                 taken.push(Arc::clone(entry));

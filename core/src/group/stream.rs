@@ -16,6 +16,7 @@
 //! coordinator releases the partition.
 
 mod event_id;
+pub mod order;
 
 pub use event_id::{EventId, IdForm, write_id};
 

@@ -11,7 +11,7 @@ const PARTITIONS: u32 = 3;
 fn entry(partition: u32, offset: Offset, key: Option<&str>, headers: &str) -> Arc<Entry> {
     let record = Record {
         offset,
-        timestamp_ms: 0,
+        timestamp_ms: offset.cast_signed(),
         key: key.map(str::as_bytes),
         headers: headers.as_bytes(),
         kind: ValueKind::None,
@@ -52,6 +52,18 @@ fn a_deleted_record_is_not_delivered() {
     let mut taken = Vec::new();
     assert_eq!(tail.take(id, &mut taken, |_| true), Ok(false));
     assert_eq!(Vec::from_iter(taken.iter().map(|it| it.offset)), [1]);
+}
+
+#[test]
+fn partitions_are_merged_by_time() {
+    let mut tail = Tail::new([(0, 0), (1, 0)]);
+    tail.append(0, 0, &[2, 3, 6].map(|at| entry(0, at, Some("a"), "")), 7);
+    tail.append(0, 1, &[1, 4, 5].map(|at| entry(1, at, Some("a"), "")), 7);
+
+    let id = tail.subscribe(&[(0, 0), (1, 0)], keyed("a"), ()).unwrap();
+    let mut taken = Vec::new();
+    assert_eq!(tail.take(id, &mut taken, |_| true), Ok(false));
+    assert!(taken.iter().map(|it| it.timestamp_ms).eq(1..=6));
 }
 
 /// A stream, which takes records only after it was woken, and reads the log when it is behind.

@@ -152,6 +152,8 @@ pub(crate) struct Reading<'a> {
     /// How long to keep retrying if no replica can serve the read. This is independent of how long
     /// the reader waits for new records, and may extend past that deadline.
     pub(crate) retry_for: Duration,
+    /// Whether the first cursor is read first, instead of each in turn.
+    pub(crate) keeps_order: bool,
     /// A filter with keys, which the caller applies to every record. See [`Fetch::keys`].
     pub(crate) keys: Option<&'a Filter>,
 }
@@ -190,6 +192,7 @@ impl<'a> Reading<'a> {
             bytes_max: 1,
             whole_batches: true,
             retry_for: Duration::ZERO,
+            keeps_order: false,
             keys: None,
         }
     }

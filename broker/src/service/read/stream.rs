@@ -5,6 +5,7 @@
 //! of its topics. Any other stream reads from the log, renews its membership and commits offsets.
 
 mod at_tail;
+mod by_time;
 pub(crate) mod format;
 mod from_log;
 pub(crate) mod lanes;
@@ -29,6 +30,7 @@ use pubsub_core::feature::Feature;
 use pubsub_core::filter::Filter;
 use pubsub_core::group::Reader;
 use pubsub_core::group::selectors::Matches;
+use pubsub_core::group::stream::order::TimeOrder;
 use pubsub_core::group::stream::{Commits, EventId, Rebalanced};
 use pubsub_core::ids::TopicPartition;
 use pubsub_core::limits::PUBLISH_TIMEOUT_MS_DEFAULT;
@@ -112,6 +114,7 @@ pub(crate) struct Follower {
     /// The stream does not try to subscribe to the tails before this time.
     subscribe_at: Instant,
     last_read: LastRead,
+    order: TimeOrder,
     renew_at: Instant,
     session_ends: Instant,
     /// When the stream last wrote a chunk of events to its client.
@@ -160,6 +163,7 @@ impl Follower {
             at_tail: None,
             subscribe_at: now,
             last_read: LastRead::None,
+            order: TimeOrder::default(),
             renew_at: now,
             session_ends: now + OPEN_WAIT,
             written_at: now,

@@ -536,7 +536,7 @@ impl Reading<'_> {
         // Start with a different partition on each call, so that a busy partition cannot starve the
         // others. For Kafka clients (`self.exact`), the partitions must keep their order, so the
         // brokers are rotated below instead.
-        if !self.exact {
+        if !self.exact && !self.keeps_order {
             self.rotate(&mut unread);
         }
 
@@ -699,7 +699,7 @@ impl Reading<'_> {
 
     /// Returns the cached batch that a reader has partly consumed.
     fn remainder(&self, cursor: Cursor) -> Option<Arc<Indexed>> {
-        if self.whole_batches || self.keys.is_some() {
+        if self.whole_batches || self.keeps_order || self.keys.is_some() {
             return None;
         }
 

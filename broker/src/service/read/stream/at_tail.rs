@@ -118,6 +118,7 @@ impl Follower {
         }
 
         if subscriptions.len() == self.lanes.len() {
+            self.order = Default::default();
             self.at_tail = Some(AtTail {
                 subscriptions,
                 waker,
@@ -139,10 +140,16 @@ impl Follower {
             lane.positions().into_iter().filter_map(unread).sum()
         };
 
+        // A tail reads its partitions in turn, so it must not start with a backlog to merge.
+        let unread_max = if self.merges_by_time() {
+            0
+        } else {
+            NEAR_END_OFFSETS
+        };
         match self.last_read {
             LastRead::None | LastRead::Failed => false,
             LastRead::Empty => true,
-            LastRead::Records => self.lanes.iter().map(unread).sum::<Offset>() <= NEAR_END_OFFSETS,
+            LastRead::Records => self.lanes.iter().map(unread).sum::<Offset>() <= unread_max,
         }
     }
 

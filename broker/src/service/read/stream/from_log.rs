@@ -60,9 +60,25 @@ impl Follower {
         let (filled, stored) = tokio::join!(self.read(), self.commit());
         self.note_commits(stored?);
 
-        let filled = filled?;
+        let mut filled = filled?;
         self.note_read(&filled)?;
+        if self.lacks_partitions() {
+            // A key's older record may be in a partition that this read did not cover.
+            self.renew_at = Instant::now();
+            return Ok(Event::Nothing);
+        }
+        if self.merges_by_time() {
+            self.merge(&mut filled.pages);
+        }
         Ok(Event::Records(filled))
+    }
+
+    fn lacks_partitions(&self) -> bool {
+        let image = self.service.broker.image();
+        self.lanes.iter().any(|Lane { topic, .. }| {
+            let current = image.as_ref().and_then(|image| image.topics.get(&topic.id));
+            current.is_some_and(|entry| entry.partitions.len() > topic.entry.partitions.len())
+        })
     }
 
     /// Resolves the start offsets of partitions that have no committed offset. Lookups that fail
@@ -136,7 +152,7 @@ impl Follower {
             self.read_deadline()
         };
 
-        let cursors = self.cursors();
+        let mut cursors = self.cursors();
         if cursors.is_empty() {
             self.session().pause(until).await;
             return Ok(Filled::default());
@@ -149,7 +165,12 @@ impl Follower {
         } else {
             SCAN_LIMITS
         };
-        let reading = self.session().reading(&topics, limits).filtered_by(filter);
+        let mut reading = self.session().reading(&topics, limits).filtered_by(filter);
+        if self.merges_by_time() {
+            self.put_oldest_first(&mut cursors, reading.bytes_max);
+            reading.keeps_order = true;
+            reading.records_max = u32::MAX;
+        }
 
         let retry_at = match reading.pages(cursors, until).await {
             Err(error) if error.code() == ProblemCode::RateLimited => until,

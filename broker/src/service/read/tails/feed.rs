@@ -73,13 +73,17 @@ impl Feed {
         self.shared.state().tail.ends().map(cursor).collect()
     }
 
+    fn has_all_partitions(&self) -> bool {
+        let image = self.service.broker.image();
+        let current = image.and_then(|image| Topic::of(&image, self.topic.id));
+        current.is_some_and(|topic| topic.partitions() == self.topic.partitions())
+    }
+
     fn is_needed(&self) -> bool {
         let service = &self.service;
-        let image = service.broker.image();
-        let current = image.and_then(|image| Topic::of(&image, self.topic.id));
         let partitions = self.cursors().into_iter().map(|cursor| cursor.at);
 
-        current.is_some_and(|topic| topic.partitions() == self.topic.partitions())
+        self.has_all_partitions()
             && !service.is_stopping()
             && service.require_contact(&SYSTEM, partitions).is_ok()
             && self.shared.state().tail.subscribers() > 0
@@ -89,6 +93,11 @@ impl Feed {
         let until = Instant::now() + READ_WAIT;
         let reading = reading(&self.service, &self.topic);
         let filled = reading.pages(self.cursors(), until).await?;
+
+        // The topic may have gained partitions during the wait, which hold older records of a key.
+        if !self.has_all_partitions() {
+            return Ok(ControlFlow::Break(()));
+        }
 
         for (cursor, page) in &filled.pages {
             // A partition that was unavailable when the tail started can turn out to have a long
