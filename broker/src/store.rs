@@ -405,6 +405,11 @@ impl Store {
         .await
     }
 
+    /// Returns the first offset that a read can return, or 0 if there is no such log.
+    pub(crate) fn log_start(&self, partition: TopicPartition) -> Offset {
+        self.shared.part(partition).map_or(0, |part| part.log_start)
+    }
+
     pub(crate) fn version(&self, partition: TopicPartition) -> LogVersion {
         self.shared.version(partition)
     }

@@ -112,6 +112,8 @@ pub enum Feature {
     DeliveryTimeouts,
     /// The image holds the order in which topics were created.
     TopicAges,
+    /// Brokers respond to [`crate::peer::request::LacksTombstones`].
+    TombstoneChecks,
     /// Brokers parse packed event ids.
     PackedIds,
     /// A topic can have the setting `index_keys`.
@@ -172,6 +174,7 @@ impl Feature {
             | Self::NegativeOffsets
             | Self::SelectorRemoval
             | Self::TopicAges
+            | Self::TombstoneChecks
             | Self::PackedIds
             | Self::KeyHistoryIndex
             | Self::ReservedSelectors => 10,

@@ -76,6 +76,25 @@ impl Position {
         offsets[index] = next;
     }
 
+    /// Returns whether the reader has passed records of a source that its promoted mirror lacks.
+    pub fn is_ahead_of(&self, inherited: &Inherited) -> bool {
+        let offsets = self
+            .topics
+            .get(&short_id(inherited.source))
+            .into_iter()
+            .flatten();
+        let ends = inherited.ends.iter().copied().chain(std::iter::repeat(0));
+        offsets.zip(ends).any(|(next, end)| *next > Some(end))
+    }
+
+    /// Returns whether the reader has had topics that are gone. Older metadata may only lack a new
+    /// topic, but if it has none of them, it is that of a restored cluster.
+    pub fn has_lost_topics(&self, version: u64, selected: &[TopicId]) -> bool {
+        let is_known = |id: &&TopicId| self.topics.contains_key(&short_id(**id));
+        let known = selected.iter().filter(is_known).count();
+        known < self.topics.len() && (version >= self.version || known == 0)
+    }
+
     /// Moves the offsets in the source of the promoted mirror `topic` to `topic`, unless the reader
     /// has begun to read that itself.
     pub fn inherit(&mut self, topic: TopicId, inherited: &Inherited) {

@@ -378,14 +378,12 @@ impl<W: Clone> Tail<W> {
         }
     }
 
-    /// Drops the records that retention or a purge has deleted from the log. No subscriber needs
-    /// them, so none falls behind.
+    /// Drops the records that retention or a purge has deleted from the log. A subscriber that still
+    /// needs them falls behind, and so learns of the deletion.
     pub fn delete_below(&mut self, partition: u32, log_start: Offset) {
-        if let Some(window) = self.windows.get_mut(&partition)
-            && window.offsets.start <= log_start
-        {
+        if let Some(window) = self.windows.get_mut(&partition) {
             self.bytes -= window.drop_below(log_start);
-            window.offsets.start = 0;
+            window.offsets.start = window.offsets.start.max(log_start.min(window.offsets.end));
         }
     }
 

@@ -78,6 +78,10 @@ struct Position {
     written: i64,
     /// Set if the partition is being revoked. The value is whether the client has been notified.
     leaving: Option<bool>,
+    /// Whether the reader wants the oldest record that is left, and has not learned its offset yet.
+    awaits_log_start: bool,
+    /// Whether the position is an earlier reader's, which [`Stream::take_resumed`] has not returned.
+    is_resumed: bool,
 }
 
 /// The partitions that a stream reads, and its progress in each.
@@ -209,6 +213,8 @@ impl Stream {
             taken: -1,
             written: -1,
             leaving: None,
+            awaits_log_start: false,
+            is_resumed: next > Some(0),
         }
     }
 
@@ -235,6 +241,46 @@ impl Stream {
                 place.finished = place.finished.max(before(from));
             }
         }
+    }
+
+    /// Starts a partition at its oldest record, so that earlier deletions are no gap. `known` is a
+    /// log start that may be outdated.
+    pub fn begin_at_log_start(&mut self, partition: u32, known: Offset) {
+        if let Some(place) = self.places.get_mut(&partition) {
+            place.next = Some(known);
+            place.awaits_log_start = true;
+        }
+    }
+
+    /// Moves to a partition's log start. Returns whether the reader has missed offsets before it.
+    pub fn deleted_below(&mut self, partition: u32, log_start: Offset) -> bool {
+        let Some(place) = self.places.get_mut(&partition) else {
+            return false;
+        };
+        let is_first = std::mem::take(&mut place.awaits_log_start);
+        let has_missed = place.next < Some(log_start) && !is_first;
+        place.next = place.next.max(Some(log_start));
+        if has_missed {
+            // A gap is committed like a record, or each new connection would announce it again.
+            place.written = before(log_start);
+        }
+        has_missed
+    }
+
+    /// Moves back to the end of a log that lacks records which the client has received.
+    pub fn truncated_to(&mut self, partition: u32, end: Offset) {
+        if let Some(place) = self.places.get_mut(&partition) {
+            place.next = Some(end);
+            place.claimed = None;
+        }
+    }
+
+    /// Returns the partitions that have resumed since the last call.
+    pub fn take_resumed(&mut self) -> Vec<u32> {
+        let resumed = self.places.iter_mut().filter_map(|(partition, place)| {
+            std::mem::take(&mut place.is_resumed).then_some(*partition)
+        });
+        resumed.collect()
     }
 
     /// Returns the partitions to read, as `(partition, next offset, committed offset)` tuples.
@@ -273,6 +319,7 @@ impl Stream {
     pub fn skipped_to(&mut self, partition: u32, from: Offset) {
         if let Some(place) = self.places.get_mut(&partition) {
             place.next = place.next.max(Some(from));
+            place.awaits_log_start = false;
         }
     }
 

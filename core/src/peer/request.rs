@@ -49,8 +49,8 @@ envelope! {
     /// again.
     Request {
         CountBytes, Delayed, Describe, DropCached, ExportDelayed, ExportMirror, ExportProgress,
-        ExportRecords, Fetch, FindKey, ImportMirror, ImportRecords, ListEpochs, ListOffset,
-        ListProducers, LookUp, Propose, Purge, ReadRecord, SearchTime, Settle;
+        ExportRecords, Fetch, FindKey, ImportMirror, ImportRecords, LacksTombstones, ListEpochs,
+        ListOffset, ListProducers, LookUp, Propose, Purge, ReadRecord, SearchTime, Settle;
         GroupReports, ListOpenTransactions, Load, ReplicaSizes, TenantUsage
     }
 }
@@ -113,12 +113,22 @@ impl Request {
 }
 
 /// Resolves a start position to an offset in the receiver's replica.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct ListOffset(pub TopicPartition, pub Start);
 
 /// Searches a range of committed offsets in the receiver's replica for a record by timestamp.
 #[derive(Serialize, Deserialize)]
 pub struct SearchTime(pub TopicPartition, pub Range<Offset>, pub TimeQuery);
+
+/// Asks whether compaction may have removed tombstones from an offset on. The receiver must support
+/// `Feature::TombstoneChecks`.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct LacksTombstones {
+    pub partition: TopicPartition,
+    pub from: Offset,
+    /// Tombstones that were appended after this time are still there.
+    pub expired_ms: i64,
+}
 
 /// Lists where each leader epoch begins in the receiver's replica, in order.
 #[derive(Serialize, Deserialize)]

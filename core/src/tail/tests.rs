@@ -48,7 +48,8 @@ fn a_deleted_record_is_not_delivered() {
     tail.append(0, 0, &entries, 2);
     tail.delete_below(0, 1);
 
-    let id = tail.subscribe(&[(0, 0)], keyed("a"), ()).unwrap();
+    assert_eq!(tail.subscribe(&[(0, 0)], keyed("a"), ()), Err(Behind));
+    let id = tail.subscribe(&[(0, 1)], keyed("a"), ()).unwrap();
     let mut taken = Vec::new();
     assert_eq!(tail.take(id, &mut taken, |_| true), Ok(false));
     assert_eq!(Vec::from_iter(taken.iter().map(|it| it.offset)), [1]);

@@ -36,7 +36,7 @@ use std::sync::Arc;
 /// The response is a stream of server-sent events. A `record` event has one record, in the same format as
 /// `GET /poll`. A `control` event reports offsets, high watermarks and lag, at least every 5 s. A `rebalance`
 /// event lists a group member's partitions, at the start and whenever they change. An `error` event reports
-/// why the stream is about to end.
+/// why the stream is about to end. A `gap` event reports that the stream may have missed records.
 ///
 /// Event ids have the form `partition:offset,…@topic`. To resume, send the last id to any broker as
 /// `Last-Event-ID`. With `group_id`, the client is a member of the group while it reads, and waits as a

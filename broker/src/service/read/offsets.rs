@@ -167,12 +167,37 @@ async fn resolve(
         topic: topic.id,
         partition,
     };
-    let give_up = Instant::now() + WAIT_MAX;
-    let mut attempts = Attempts::new(if depends_on_end(start) {
+    let destination = if depends_on_end(start) {
         Destination::CurrentReplica(tp)
     } else {
         Destination::Any
-    });
+    };
+    let prefer = service.leader(tp).filter(|_| by_leader);
+    ask_replicas(
+        service,
+        topic,
+        tp,
+        destination,
+        prefer,
+        ListOffset(tp, start),
+    )
+    .await
+}
+
+/// Runs an operation at the first in-sync replica that can serve it. Also returns that replica.
+///
+/// # Errors
+/// See [`find_offset`].
+pub(in crate::service) async fn ask_replicas<O: Operation + Clone>(
+    service: &Service,
+    topic: &Topic,
+    tp: TopicPartition,
+    destination: Destination,
+    prefer: Option<BrokerId>,
+    operation: O,
+) -> ServiceResult<(O::Reply, BrokerId)> {
+    let give_up = Instant::now() + WAIT_MAX;
+    let mut attempts = Attempts::new(destination);
     loop {
         attempts.require_contact(service)?;
 
@@ -180,16 +205,16 @@ async fn resolve(
         let entry = image
             .partition(tp)
             .ok_or_else(|| topic_not_found(topic.name.as_str()))?;
-        let mut refused = nobody(partition);
+        let mut refused = nobody(tp.partition);
         for replica in candidates(
             &image,
             entry,
             service.id,
-            entry.leader.filter(|_| by_leader),
+            prefer.filter(|id| entry.isr.contains(id)),
             service.turn(),
         ) {
-            match service.ask(replica, ListOffset(tp, start)).await {
-                Ok(offset) => return Ok((offset, replica)),
+            match service.ask(replica, operation.clone()).await {
+                Ok(reply) => return Ok((reply, replica)),
                 Err(error) => refused = error,
             }
         }

@@ -177,6 +177,17 @@ impl Page {
         Ok(())
     }
 
+    /// Returns the number of offsets that wait for an open transaction.
+    pub(crate) fn held_back(&self) -> u64 {
+        self.high_watermark.saturating_sub(self.last_stable)
+    }
+
+    /// A read that has skipped to one replica's log start must still show that, even if it continues
+    /// at a replica that has deleted less.
+    pub(crate) fn keep_log_start_of(&mut self, earlier: Option<&Self>) {
+        self.log_start = self.log_start.max(earlier.map_or(0, |page| page.log_start));
+    }
+
     /// Returns whether there is nothing to read.
     pub(crate) fn is_empty(&self) -> bool {
         self.records().next().is_none()

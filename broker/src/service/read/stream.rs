@@ -8,6 +8,7 @@ mod at_tail;
 mod by_time;
 pub(crate) mod format;
 mod from_log;
+mod gaps;
 pub(crate) mod lanes;
 mod member;
 
@@ -115,6 +116,8 @@ pub(crate) struct Follower {
     subscribe_at: Instant,
     last_read: LastRead,
     order: TimeOrder,
+    /// Whether the client has had an id, on this connection or an earlier one.
+    has_started: bool,
     renew_at: Instant,
     session_ends: Instant,
     /// When the stream last wrote a chunk of events to its client.
@@ -136,6 +139,10 @@ impl Follower {
         wanted: StreamOptions,
         cx: Context,
     ) -> ServiceResult<(Box<Self>, Vec<(usize, Rebalanced)>)> {
+        let has_started = matches!(
+            source,
+            Source::Topic(_, Some(_)) | Source::Selector(_, Some(_))
+        );
         let mut lanes = match source {
             Source::Topic(topic, resumed) => {
                 cx.may_consume(topic.name.as_str(), wanted.who.reader.group())?;
@@ -164,6 +171,7 @@ impl Follower {
             subscribe_at: now,
             last_read: LastRead::None,
             order: TimeOrder::default(),
+            has_started,
             renew_at: now,
             session_ends: now + OPEN_WAIT,
             written_at: now,
@@ -175,6 +183,7 @@ impl Follower {
 
         let changes = follower.join().await?;
         follower.begin().await;
+        follower.has_started = true;
 
         // From now on, joining a new topic must not take the name back from a newer instance.
         if follower.is_member() {

@@ -5,7 +5,7 @@ mod feed;
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::read::fetch::is_beyond;
+use crate::service::read::page::Page;
 use crate::service::topics::Topic;
 use pubsub_core::Mono;
 use pubsub_core::filter::Filter;
@@ -13,7 +13,7 @@ use pubsub_core::ids::{Offset, TopicId};
 use pubsub_core::pool::{self, STREAMS_PERCENT_DEFAULT};
 use pubsub_core::record::Record;
 use pubsub_core::tail::{Behind, Entry, SubscriberId, Tail};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -55,6 +55,8 @@ struct Shared {
 
 struct State {
     tail: Tail<Arc<Notify>>,
+    /// Each partition's last page, without its records.
+    watermarks: BTreeMap<u32, Page>,
     /// Whether the task has ended. Subscribers must then read from the log.
     is_closed: bool,
     /// Earlier records are not loaded before this time, because the last attempt failed.
@@ -76,6 +78,8 @@ pub(in crate::service) struct Joining<'a> {
     pub(in crate::service) only: Option<u32>,
     /// The stream's next offset in each partition.
     pub(in crate::service) positions: Vec<(u32, Offset)>,
+    /// The ends that the stream has just read from the log, if it has.
+    pub(in crate::service) seen_ends: Option<&'a BTreeMap<u32, Offset>>,
     /// Where a new tail starts. `None` if the stream is too far behind to start one.
     pub(in crate::service) starts: Option<Vec<(u32, Offset)>>,
     pub(in crate::service) filter: &'a Arc<Filter>,
@@ -182,6 +186,7 @@ fn start_tail(service: &Service, joining: &Joining<'_>) -> Option<Subscription> 
         state: Mutex::new(State {
             tail: Tail::new(starts.iter().copied()),
             is_closed: false,
+            watermarks: BTreeMap::new(),
             rewind_after: Instant::now(),
         }),
         rewinding: tokio::sync::Mutex::default(),
@@ -198,18 +203,28 @@ fn subscribe(
     shared: &Arc<Shared>,
     joining: &Joining<'_>,
 ) -> Option<Subscription> {
-    let log_starts = local_log_starts(service, joining);
+    let local = local_logs(service, joining);
     let id = service.tails.change(shared, |state| {
-        // A read reports a position that is far past the end as an error.
-        let mut pairs = joining.positions.iter().zip(state.tail.ends());
-        let is_misplaced = pairs.any(|((_, next), (_, end))| is_beyond(*next, end));
-        drop(pairs);
-        if state.is_closed || is_misplaced {
+        // Only a read can tell whether a position is past the end of the log.
+        let is_proven = |(&(partition, next), (_, tail_end)): (&(u32, Offset), (u32, Offset))| {
+            let seen_end = joining
+                .seen_ends
+                .and_then(|ends| ends.get(&partition).copied());
+            let local_end = local.get(&partition).map(|log| log.end);
+            next <= tail_end || Some(next) <= seen_end.max(local_end)
+        };
+        if state.is_closed
+            || !joining
+                .positions
+                .iter()
+                .zip(state.tail.ends())
+                .all(is_proven)
+        {
             return None;
         }
 
-        for (partition, log_start) in log_starts {
-            state.tail.delete_below(partition, log_start);
+        for (partition, log) in &local {
+            state.tail.delete_below(*partition, log.start);
         }
         let (filter, waker) = (Arc::clone(joining.filter), Arc::clone(joining.waker));
         state.tail.subscribe(&joining.positions, filter, waker).ok()
@@ -230,17 +245,17 @@ fn subscribe(
     Some(subscription)
 }
 
-/// Returns the log starts that this broker's replicas know. The tail's task learns of a purge
-/// only with its next read.
-fn local_log_starts(service: &Service, joining: &Joining<'_>) -> Vec<(u32, Offset)> {
-    let log_start = |&(partition, _): &(u32, Offset)| {
+/// Returns the offsets that this broker's replicas have. The tail's task learns of a purge only with
+/// its next read.
+fn local_logs(service: &Service, joining: &Joining<'_>) -> BTreeMap<u32, Range<Offset>> {
+    let offsets = |&(partition, _): &(u32, Offset)| {
         let view = service
             .broker
             .view(joining.topic.partition(partition).ok()?)?;
-        let log_start = view.borrow().log_start;
-        Some((partition, log_start))
+        let view = view.borrow();
+        Some((partition, view.log_start..view.log_end))
     };
-    joining.positions.iter().filter_map(log_start).collect()
+    joining.positions.iter().filter_map(offsets).collect()
 }
 
 impl Subscription {
@@ -259,6 +274,16 @@ impl Subscription {
             return Err(Behind);
         }
         state.tail.take(self.id, taken, fits)
+    }
+
+    /// Returns the number of offsets that wait for an open transaction.
+    pub(in crate::service) fn held_back(&self) -> u64 {
+        self.shared
+            .state()
+            .watermarks
+            .values()
+            .map(Page::held_back)
+            .sum()
     }
 
     /// Calls `visit` for each partition, with the range from the first record that may still be

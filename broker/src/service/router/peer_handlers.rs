@@ -69,6 +69,7 @@ async fn dispatch(service: &Service, request: Request) -> Vec<u8> {
         Request::FindKey(it) => serve(service, it).await,
         Request::ImportMirror(it) => serve(service, it).await,
         Request::ImportRecords(it) => serve(service, it).await,
+        Request::LacksTombstones(it) => serve(service, it).await,
         Request::ListEpochs(it) => serve(service, it).await,
         Request::ListOffset(it) => serve(service, it).await,
         Request::ListProducers(it) => serve(service, it).await,

@@ -79,16 +79,26 @@ impl EventId {
     }
 
     /// If the id belongs to the source of the promoted mirror `topic`, makes it an id of `topic`.
-    pub fn inherit(&mut self, topic: TopicId, inherited: &Inherited) {
+    /// Returns whether the client has passed records that the mirror lacks.
+    pub fn inherit(&mut self, topic: TopicId, inherited: &Inherited) -> bool {
         if self.mark != Some(mark_of(inherited.source)) {
-            return;
+            return false;
         }
 
         self.mark = Some(mark_of(topic));
+        let mut is_ahead = false;
         for (partition, last) in &mut self.places {
             let end = inherited.ends.get(*partition as usize);
-            *last = before(end.copied().unwrap_or(0)).min(*last);
+            let copied = before(end.copied().unwrap_or(0));
+            is_ahead |= *last > copied;
+            *last = copied.min(*last);
         }
+        is_ahead
+    }
+
+    /// Returns whether the id belongs to a topic other than `topic`.
+    pub fn is_foreign_to(&self, topic: TopicId) -> bool {
+        self.mark.is_some_and(|mark| mark != mark_of(topic))
     }
 
     /// Returns the partition count of `topic` when the client started streaming, if the id includes
@@ -102,11 +112,10 @@ impl EventId {
     /// under the same name, every offset is −1, because the client has received nothing from the
     /// new topic.
     pub fn places_in(self, topic: TopicId, partitions: u32) -> BTreeMap<u32, i64> {
-        match self.mark {
-            Some(other) if other != mark_of(topic) => {
-                (0..partitions).map(|partition| (partition, -1)).collect()
-            }
-            Some(_) | None => self.places,
+        if self.is_foreign_to(topic) {
+            (0..partitions).map(|partition| (partition, -1)).collect()
+        } else {
+            self.places
         }
     }
 }

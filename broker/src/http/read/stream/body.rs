@@ -21,7 +21,8 @@ pub(super) fn of(
     slot: Slot,
     retry_ms: usize,
 ) -> Body {
-    let mut greeting = write::place_mark(&mut follower.lanes, retry_ms);
+    let mut greeting = write::gaps(&mut follower.lanes);
+    greeting.extend(write::place_mark(&mut follower.lanes, retry_ms));
     if follower.is_member() {
         // A standby gets the event too, without any partitions.
         let mut all =
@@ -98,10 +99,16 @@ impl Writer {
             let Some(event) = self.follower.next().await? else {
                 return Ok(None);
             };
-            match encode(&mut self.follower, event) {
-                (events, _) if events.is_empty() => {}
-                (events, Some(lease)) => return Ok(Some(lease.send(events))),
-                (events, None) => {
+            let gaps = write::gaps(&mut self.follower.lanes);
+            let (mut events, lease) = encode(&mut self.follower, event);
+            if !gaps.is_empty() {
+                events = [gaps, events].concat();
+            }
+
+            match lease {
+                _ if events.is_empty() => {}
+                Some(lease) => return Ok(Some(lease.send(events))),
+                None => {
                     let chunk = Bytes::from_owner(Unreserved { events, _permit });
                     return Ok(Some(chunk.into()));
                 }

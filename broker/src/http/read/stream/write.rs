@@ -15,6 +15,7 @@ use pubsub_core::wire::client::{Position, StreamPartition, StreamRebalance, Stre
 use pubsub_core::wire::error::ProblemCode;
 use serde::Serialize;
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 /// The minimum time that a client waits before it reconnects, in milliseconds.
@@ -80,6 +81,25 @@ pub(super) fn place_mark(lanes: &mut Lanes, retry_ms: usize) -> Vec<u8> {
     out
 }
 
+/// Writes a `gap` event for each gap that has not been announced. They have no id, so that a client
+/// which disconnects among them gets all of them again.
+pub(super) fn gaps(lanes: &mut Lanes) -> Vec<u8> {
+    let mut out = Vec::new();
+    for (topic, reason) in std::mem::take(&mut lanes.gaps) {
+        out.extend_from_slice(b"event: gap\n");
+        write_data(
+            &mut out,
+            serde_json::json!({"topic": topic, "reason": reason}),
+        );
+    }
+
+    if !out.is_empty() {
+        write_id(&mut out, lanes);
+        out.push(b'\n');
+    }
+    out
+}
+
 /// Asks the client to reconnect, because this broker is stopping.
 pub(super) fn come_back(retry_ms: usize) -> Vec<u8> {
     format!("retry: {retry_ms}\n\n").into_bytes()
@@ -119,9 +139,21 @@ pub(super) fn rebalance(lanes: &mut Lanes, changes: Vec<(usize, Rebalanced)>) ->
     events("rebalance", lanes, data)
 }
 
+/// The data of a `control` event.
+#[derive(Serialize)]
+struct Control<T> {
+    #[serde(flatten)]
+    progress: T,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    held_back: Option<NonZeroU64>,
+}
+
 /// Writes a `control` event for each lane, with the client's offsets and lag, and then any warnings.
 pub(super) fn control(lanes: &mut Lanes) -> Vec<u8> {
-    let standings = Vec::from_iter(lanes.iter().map(standing));
+    let standings = Vec::from_iter(lanes.iter().map(|lane| Control {
+        progress: standing(lane),
+        held_back: NonZeroU64::new(lane.held_back),
+    }));
     let mut out = match lanes.ids.format {
         Format::Full => events("control", lanes, standings),
         Format::Compact | Format::Minimal => short_control(lanes, &standings),
@@ -135,7 +167,7 @@ pub(super) fn control(lanes: &mut Lanes) -> Vec<u8> {
 }
 
 /// Writes one `control` event with the totals of all lanes.
-fn short_control(lanes: &mut Lanes, standings: &[StreamStanding]) -> Vec<u8> {
+fn short_control(lanes: &mut Lanes, standings: &[Control<StreamStanding>]) -> Vec<u8> {
     let mut out = b"event: control\n".to_vec();
     let mut id = String::new();
     lanes.write_id(&mut id);
@@ -143,8 +175,12 @@ fn short_control(lanes: &mut Lanes, standings: &[StreamStanding]) -> Vec<u8> {
         write_id(&mut out, lanes);
     }
 
-    let lag: u64 = standings.iter().map(|it| it.lag).sum();
-    write_data(&mut out, serde_json::json!({"lag": lag}));
+    let lag: u64 = standings.iter().map(|it| it.progress.lag).sum();
+    let totals = Control {
+        progress: serde_json::json!({"lag": lag}),
+        held_back: NonZeroU64::new(lanes.iter().map(|lane| lane.held_back).sum()),
+    };
+    write_data(&mut out, totals);
     out
 }
 

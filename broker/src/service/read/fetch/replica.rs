@@ -225,6 +225,13 @@ async fn read_page(
         read_plain(service, at, &view, page, limit).await
     };
 
+    // The read skips what was deleted since the watermarks were taken, and the reader must know.
+    if !fetch.exact {
+        page.log_start = page.log_start.max(service.store.log_start(at));
+        page.from = page.from.max(page.log_start);
+        page.batches
+            .retain(|batch| batch.end_offset() > page.log_start);
+    }
     if fetch.exact && fetch.isolation == Isolation::ReadCommitted {
         page.aborted = Aborted::among(&page.batches, |batch| view.is_aborted(batch));
     }

@@ -195,13 +195,20 @@ impl Space {
                 if first.is_none_or(|first| first.base_offset() < page.end()) {
                     return;
                 }
+                // Readers notice deleted records only at the start of a page.
+                if more.log_start > page.end() {
+                    return;
+                }
 
                 page.batches.append(&mut more.batches);
                 debug_assert!(more.aborted.is_empty(), "an exact page is read at once");
                 page.readable_end = page.readable_end.max(more.readable_end);
                 page.log_end = page.log_end.max(more.log_end);
             }
-            page => *page = Some(more),
+            page => {
+                more.keep_log_start_of(page.as_ref());
+                *page = Some(more);
+            }
         }
 
         self.records = self.records.saturating_sub(records);
@@ -476,6 +483,8 @@ impl Reading<'_> {
 
             match result {
                 Ok(mut page) => {
+                    page.keep_log_start_of(before.as_ref());
+
                     // The watermark request may have started at a later offset, to skip a range
                     // without records. Restore the reader's previous start offset, because only a
                     // request that reads records may advance the reader.

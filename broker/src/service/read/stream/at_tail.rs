@@ -83,10 +83,10 @@ impl Follower {
 
     /// Tries to subscribe to the tails of all topics. Returns whether that succeeded.
     pub(super) async fn join_tails(&mut self) -> bool {
-        let is_placed = |lane: &Lane| lane.stream.unplaced().is_empty();
+        let is_ready = |lane: &Lane| lane.stream.unplaced().is_empty() && lane.unchecked.is_empty();
         if !self.can_use_tails()
             || Instant::now() < self.subscribe_at
-            || !self.lanes.iter().all(is_placed)
+            || !self.lanes.iter().all(is_ready)
             || self
                 .service
                 .quotas
@@ -106,6 +106,7 @@ impl Follower {
                 topic: &lane.topic,
                 only: self.wanted.only,
                 positions: lane.positions(),
+                seen_ends: (self.last_read != LastRead::None).then_some(&lane.high_watermarks),
                 starts: is_near_end.then(|| tail_starts(lane)),
                 filter: &self.wanted.filter,
                 waker: &waker,
@@ -159,6 +160,7 @@ impl Follower {
         let Some(at_tail) = &self.at_tail else { return };
 
         for (lane, subscription) in self.lanes.iter_mut().zip(&at_tail.subscriptions) {
+            lane.held_back = subscription.held_back();
             subscription.progress(|partition, left| {
                 lane.stream.skipped_to(partition, left.start);
                 lane.high_watermarks.insert(partition, left.end);

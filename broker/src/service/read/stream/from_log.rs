@@ -1,11 +1,11 @@
 //! A stream that reads from the log itself, within the memory budget.
 
-use super::lanes::Lane;
+use super::lanes::{Gap, Lane};
 use super::{Event, Follower};
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::read::fetch::rotation::Filled;
 use crate::service::read::fetch::{Cursor, beyond, is_beyond};
-use crate::service::read::offsets::{end_of, find_offset};
+use crate::service::read::offsets::{end_of, find_offset, log_start_here};
 use crate::service::read::reader::is_gone;
 use crate::service::topics::Topic;
 use futures::future::join_all;
@@ -62,6 +62,8 @@ impl Follower {
 
         let mut filled = filled?;
         self.note_read(&filled)?;
+        self.check_bounds(&mut filled).await;
+        self.check_tombstones(&filled).await;
         if self.lacks_partitions() {
             // A key's older record may be in a partition that this read did not cover.
             self.renew_at = Instant::now();
@@ -94,11 +96,26 @@ impl Follower {
         let found = join_all(unplaced.iter().map(find)).await;
 
         for ((index, partition), found) in unplaced.into_iter().zip(found) {
+            // A reader with stored offsets has no claim to a partition before its first commit.
+            let is_late = self.has_started && self.wanted.commits == Commits::Never;
+            let Lane { topic, stream, .. } = &mut self.lanes[index];
             match found {
-                Ok((from, keep)) => self.lanes[index].stream.begin(partition, from, keep),
+                Ok((0, false)) if !is_late => {
+                    // A stream that resumed from an id below the log start would announce a gap.
+                    let at = topic.partition(partition).ok();
+                    let known = at.and_then(|at| log_start_here(&self.service, at));
+                    stream.begin_at_log_start(partition, known.unwrap_or(0));
+                }
+                Ok((from, keep)) => {
+                    stream.begin(partition, from, keep);
+                    if is_late && from > 0 && self.wanted.start == Start::Latest {
+                        self.lanes.note_gap(index, Gap::LateStart);
+                    }
+                }
                 Err(error) => tracing::debug!(%error, "could not look up where a stream starts"),
             }
         }
+        self.schedule_tombstone_checks();
     }
 
     /// Returns a partition's start offset, and whether it must be committed.
@@ -206,6 +223,7 @@ impl Follower {
             LastRead::Empty
         };
 
+        self.lanes.iter_mut().for_each(|lane| lane.held_back = 0);
         let is_misplaced = pages.iter().all(|(_, it)| is_beyond(it.from, it.log_end));
         for (cursor, page) in pages {
             let Some(index) = self.lanes.index_of(cursor.at.topic) else {
@@ -218,6 +236,7 @@ impl Follower {
             }
             lane.high_watermarks
                 .insert(page.partition, page.readable_end);
+            lane.held_back += page.held_back();
         }
         Ok(())
     }

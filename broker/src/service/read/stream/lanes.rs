@@ -7,23 +7,46 @@ use crate::service::topics::Topic;
 use pubsub_core::group::Reader;
 use pubsub_core::group::selectors::{Limit, Matches};
 use pubsub_core::group::stream::{Commits, EventId, Stream};
-use pubsub_core::ids::{Offset, TopicId, TopicPartition};
+use pubsub_core::ids::{Offset, TopicId, TopicName, TopicPartition};
 use pubsub_core::position::{Position, Resume};
 use pubsub_core::selector::Selector;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::ops::{Deref, DerefMut};
+use tokio::time::Instant;
 
 /// This many partitions need about as much memory as an idle stream.
 const PARTITIONS_PER_SLOT: usize = 64;
 /// A topic needs about as much memory as this many partitions.
 const PARTITIONS_PER_TOPIC: usize = 8;
 
+/// Why a stream may have missed records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Gap {
+    /// Retention or a purge has deleted offsets that the stream had not reached.
+    Deleted,
+    /// Tombstones that the stream had not reached may have expired.
+    Compacted,
+    /// The log lacks offsets that the stream had passed.
+    Truncated,
+    /// The topic was recreated or restored, or a selector has lost it.
+    Replaced,
+    /// The end of a partition was found only after the stream had started there.
+    LateStart,
+}
+
 /// One topic of a stream.
 pub(crate) struct Lane {
     pub(crate) topic: Topic,
     pub(crate) stream: Stream,
     pub(crate) high_watermarks: BTreeMap<u32, Offset>,
+    /// The number of offsets that wait for an open transaction.
+    pub(crate) held_back: u64,
+    /// The partitions in which tombstones may have expired since the stream's position.
+    pub(super) unchecked: BTreeSet<u32>,
+    /// When the lane was opened, or all its partitions last became unchecked.
+    pub(super) checked_at: Instant,
     /// Why the stream could not join the topic, if it could not.
     pub(super) warning: Option<String>,
 }
@@ -34,6 +57,9 @@ impl Lane {
             topic,
             stream,
             high_watermarks: BTreeMap::new(),
+            held_back: 0,
+            unchecked: BTreeSet::new(),
+            checked_at: Instant::now(),
             warning: None,
         }
     }
@@ -66,6 +92,8 @@ pub(super) struct Selected {
     pub(super) version: Option<u64>,
     /// The position at which the client resumed. It may have topics that this broker does not know.
     resumed: Position,
+    /// Whether no topics have been selected yet.
+    is_first: bool,
     /// The partitions to which `from` applies. All others are read from their start.
     first_topics: Matches,
     /// Whether events have ids. A wide stream with stored offsets does without them.
@@ -105,6 +133,8 @@ pub(crate) struct Lanes {
     lanes: Vec<Lane>,
     selected: Option<Box<Selected>>,
     pub(crate) ids: Ids,
+    /// The gaps to announce before anything else, each with its topic if that is known.
+    pub(crate) gaps: BTreeSet<(Option<TopicName>, Gap)>,
 }
 
 impl From<Lane> for Lanes {
@@ -118,8 +148,14 @@ impl From<Lane> for Lanes {
 
 impl Lanes {
     pub(super) fn of_topic(topic: Topic, mut id: Option<EventId>, wanted: &StreamOptions) -> Self {
-        if let (Some(id), Some(inherited)) = (&mut id, &topic.entry.mirroring.inherited) {
-            id.inherit(topic.id, inherited);
+        let mut gap = None;
+        if let (Some(id), Some(inherited)) = (&mut id, &topic.entry.mirroring.inherited)
+            && id.inherit(topic.id, inherited)
+        {
+            gap = Some(Gap::Truncated);
+        }
+        if id.as_ref().is_some_and(|id| id.is_foreign_to(topic.id)) {
+            gap = Some(Gap::Replaced);
         }
 
         let counted = id.as_ref().and_then(|id| id.partitions_of(topic.id));
@@ -139,7 +175,16 @@ impl Lanes {
         let partitions = counted.or(known).unwrap_or(topic.partitions());
 
         let stream = Stream::new(topic.id, partitions, wanted.commits, resumed);
-        Lane::new(topic, stream).into()
+        let mut lanes = Self::from(Lane::new(topic, stream));
+        if let Some(gap) = gap {
+            lanes.note_gap(0, gap);
+        }
+        lanes
+    }
+
+    pub(super) fn note_gap(&mut self, lane: usize, gap: Gap) {
+        self.gaps
+            .insert((Some(self.lanes[lane].topic.name.clone()), gap));
     }
 
     /// Returns a selector's lanes, of which there are none before [`Self::select`].
@@ -154,6 +199,7 @@ impl Lanes {
             resumed,
             first_topics,
             has_ids: true,
+            is_first: true,
             warning: None,
         };
         Self {
@@ -189,6 +235,12 @@ impl Lanes {
         let Some(selected) = &mut self.selected else {
             return;
         };
+        for topic in &selection.topics {
+            let inherited = topic.entry.mirroring.inherited.as_ref();
+            if inherited.is_some_and(|it| selected.resumed.is_ahead_of(it)) {
+                self.gaps.insert((Some(topic.name.clone()), Gap::Truncated));
+            }
+        }
         selection.inherit(&mut selected.resumed);
         let Selection {
             topics,
@@ -202,6 +254,10 @@ impl Lanes {
         selected.warning = warning;
 
         let ids: Vec<TopicId> = topics.iter().map(|topic| topic.id).collect();
+        if std::mem::take(&mut selected.is_first) && selected.resumed.has_lost_topics(version, &ids)
+        {
+            self.gaps.insert((None, Gap::Replaced));
+        }
         selected.resumed.retain_selected(version, &ids);
         selected.version = Some(version);
 
@@ -215,6 +271,8 @@ impl Lanes {
 
         // If a topic returns, `from` must not skip what was published in the meantime.
         selected.first_topics.retain(|id, _| !open.contains_key(id));
+        let lost = open.into_values().map(|lane| Some(lane.topic.name));
+        self.gaps.extend(lost.map(|name| (name, Gap::Replaced)));
     }
 
     /// Says which matching topics the stream does not read, and why.

@@ -8,9 +8,8 @@ use crate::service::read::fetch::{Cursor, Reading};
 use crate::service::read::page::Page;
 use crate::service::topics::Topic;
 use pubsub_core::access::GrantSpecs;
-use pubsub_core::ids::{LeaderEpoch, Offset, TopicPartition};
+use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::tail::Entry;
-use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +38,6 @@ pub(super) async fn run(service: Service, shared: Arc<Shared>, topic: Topic) {
         service,
         shared,
         topic,
-        epochs: BTreeMap::new(),
     };
 
     while feed.is_needed() {
@@ -61,8 +59,6 @@ struct Feed {
     service: Service,
     shared: Arc<Shared>,
     topic: Topic,
-    /// The leader epoch in which each partition was last read.
-    epochs: BTreeMap<u32, LeaderEpoch>,
     grants: Option<Arc<GrantSpecs>>,
 }
 
@@ -103,7 +99,13 @@ impl Feed {
             // A partition that was unavailable when the tail started can turn out to have a long
             // backlog. Streams at its end must not wait for that.
             let backlog = page.readable_end.saturating_sub(page.from);
-            if backlog > REWIND_OFFSETS_MAX && !self.epochs.contains_key(&page.partition) {
+            let is_first = || !self.shared.state().watermarks.contains_key(&page.partition);
+            if backlog > REWIND_OFFSETS_MAX && is_first() {
+                return Ok(ControlFlow::Break(()));
+            }
+
+            // Each stream finds out from the log what it has missed.
+            if !cursor.is_in_log(page) {
                 return Ok(ControlFlow::Break(()));
             }
             self.append(*cursor, page);
@@ -111,22 +113,17 @@ impl Feed {
         Ok(ControlFlow::Continue(()))
     }
 
-    fn append(&mut self, cursor: Cursor, page: &Page) {
+    fn append(&self, cursor: Cursor, page: &Page) {
         let partition = page.partition;
         let (entries, end) = encode(page, Offset::MAX, self.shared.encode);
 
-        // After an unclean election, the log may have other records than the tail, or fewer.
-        let previous_epoch = self.epochs.insert(partition, page.leader_epoch);
-        let has_new_leader = previous_epoch.is_some_and(|epoch| epoch != page.leader_epoch);
-        let is_past_end = cursor.from > page.log_end;
+        let watermarks = Page::of(partition, page.replica, page.head(), Vec::new());
 
         let now = self.shared.now();
         let woken = self.service.tails.change(&self.shared, |state| {
-            if is_past_end {
-                state.tail.restart(partition, page.readable_end);
-                return Vec::new();
-            }
-            if has_new_leader {
+            // After an unclean election, the log may have other records than the tail.
+            let previous = state.watermarks.insert(partition, watermarks);
+            if previous.is_some_and(|previous| previous.leader_epoch != page.leader_epoch) {
                 state.tail.restart(partition, cursor.from);
             }
             state.tail.delete_below(partition, page.log_start);
@@ -253,7 +250,13 @@ fn loadable(shared: &Shared, positions: &[(u32, Offset)]) -> Vec<(u32, Range<Off
     let lengths = missing.iter().map(|(_, range)| range.end - range.start);
 
     let is_near = lengths.fold(0, Offset::saturating_add) <= REWIND_OFFSETS_MAX;
-    if is_near && !state.is_closed && Instant::now() >= state.rewind_after {
+    let is_deleted = missing.iter().any(|(partition, range)| {
+        state
+            .watermarks
+            .get(partition)
+            .is_some_and(|page| range.start < page.log_start)
+    });
+    if is_near && !is_deleted && !state.is_closed && Instant::now() >= state.rewind_after {
         missing
     } else {
         Vec::new()
@@ -313,7 +316,7 @@ async fn read_range(
 
         let (entries, next) = encode(&page, offsets.end, encoder);
         room = room.checked_sub(entries.iter().map(|entry| entry.bytes()).sum())?;
-        if next <= from {
+        if next <= from || from < page.log_start {
             return None;
         }
 

@@ -1,0 +1,159 @@
+//! Finds out whether a stream may have missed records.
+//!
+//! Invariant F3: a client learns of a gap before it gets an id that lies past the gap.
+
+use super::Follower;
+use super::lanes::Gap;
+use crate::clock::wall_ms;
+use crate::service::Service;
+use crate::service::error::{ServiceResult, unreadable};
+use crate::service::read::fetch::nobody;
+use crate::service::read::fetch::rotation::Filled;
+use crate::service::read::offsets::{ask_replicas, end_of};
+use crate::service::router::Operation;
+use crate::service::router::attempts::Destination;
+use crate::service::topics::Topic;
+use futures::future::join_all;
+use pubsub_core::control::kafka_settings::compaction_timing;
+use pubsub_core::feature::Feature;
+use pubsub_core::ids::Offset;
+use pubsub_core::peer::Start;
+use pubsub_core::peer::request::LacksTombstones;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The shortest time between the checks of a running stream for expired tombstones.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
+
+impl Follower {
+    /// Compares the stream's positions with the bounds of the logs that it has just read.
+    pub(super) async fn check_bounds(&mut self, filled: &mut Filled) {
+        for (cursor, page) in &mut filled.pages {
+            let Some(lane) = self.lanes.index_of(cursor.at.topic) else {
+                continue;
+            };
+            let log_start = page.log_start.min(page.from);
+            if self.lanes[lane]
+                .stream
+                .deleted_below(page.partition, log_start)
+            {
+                self.lanes.note_gap(lane, Gap::Deleted);
+            }
+
+            // A reader may choose to wait for a future offset.
+            let is_chosen = self.wanted.start == Start::Offset(cursor.from);
+            if cursor.from <= page.log_end || is_chosen {
+                continue;
+            }
+            let topic = &self.lanes[lane].topic;
+            let confirmed = end_of(&self.service, topic, cursor.at, |end| cursor.from <= end);
+            if let Ok(end) = Box::pin(confirmed).await
+                && end < cursor.from
+            {
+                self.lanes[lane].stream.truncated_to(page.partition, end);
+                page.from = end;
+                self.lanes.note_gap(lane, Gap::Truncated);
+            }
+        }
+    }
+
+    /// Notes the partitions of compacted topics that have resumed, or were not checked for so long
+    /// that a slow stream could have missed a tombstone.
+    pub(super) fn schedule_tombstone_checks(&mut self) {
+        for lane in self.lanes.iter_mut() {
+            let resumed = lane.stream.take_resumed();
+            if !lane.topic.entry.config.compact
+                || !self.service.all_support(Feature::TombstoneChecks)
+            {
+                continue;
+            }
+
+            lane.unchecked.extend(resumed);
+            let interval = Duration::from_millis(safe_age_ms(&lane.topic).unsigned_abs());
+            if lane.checked_at.elapsed() >= interval.max(CHECK_INTERVAL_MIN) {
+                lane.checked_at = Instant::now();
+                let positions = lane.positions().into_iter();
+                lane.unchecked
+                    .extend(positions.map(|(partition, _)| partition));
+            }
+        }
+    }
+
+    /// Runs the checks that are due in the partitions that were just read.
+    pub(super) async fn check_tombstones(&mut self, filled: &Filled) {
+        let mut due = Vec::new();
+        for (cursor, page) in &filled.pages {
+            if let Some(lane) = self.lanes.index_of(cursor.at.topic)
+                && self.lanes[lane].unchecked.remove(&page.partition)
+                && (1..page.readable_end).contains(&cursor.from)
+            {
+                due.push((lane, page.partition, cursor.from));
+            }
+        }
+
+        let check = |(lane, partition, from): (usize, u32, Offset)| {
+            lacks_tombstones(&self.service, &self.lanes[lane].topic, partition, from)
+        };
+        let checks = join_all(due.clone().into_iter().map(check)).await;
+        for ((lane, ..), lacks) in due.into_iter().zip(checks) {
+            if lacks.unwrap_or(true) {
+                self.lanes.note_gap(lane, Gap::Compacted);
+            }
+        }
+    }
+}
+
+/// Returns half the time for which tombstones are kept. The other half lasts until the next check.
+fn safe_age_ms(topic: &Topic) -> i64 {
+    compaction_timing(&topic.entry.config).tombstone_ms / 2
+}
+
+async fn lacks_tombstones(
+    service: &Service,
+    topic: &Topic,
+    partition: u32,
+    from: Offset,
+) -> ServiceResult<bool> {
+    let at = topic.partition(partition)?;
+    let request = LacksTombstones {
+        partition: at,
+        from,
+        expired_ms: wall_ms().saturating_sub(safe_age_ms(topic)),
+    };
+    let (lacks, _) = ask_replicas(service, topic, at, Destination::Any, None, request).await?;
+    Ok(lacks)
+}
+
+impl Operation for LacksTombstones {
+    type Reply = bool;
+
+    async fn run(self, service: &Service) -> ServiceResult<bool> {
+        let Self {
+            partition,
+            from,
+            expired_ms,
+        } = self;
+        let view = service.broker.online_view(partition);
+        let view = view.ok_or_else(|| nobody(partition.partition))?;
+        if !(view.log_start..view.visible_end()).contains(&from) {
+            return Ok(false);
+        }
+
+        // What compaction leaves of removed records has the time of the oldest.
+        let store = &service.store;
+        let _turn = store.background_turn().await;
+        let batches = store.read(partition, from, from + 1, 1).await;
+        let batches = batches.map_err(|error| unreadable(&error))?;
+        if batches
+            .iter()
+            .all(|batch| batch.base_timestamp_ms() > expired_ms)
+        {
+            return Ok(false);
+        }
+
+        // No replica removes a tombstone before this one has compacted past it (C1).
+        let ends = store.compacted_ends(vec![partition]).await;
+        let ends = ends.map_err(|error| unreadable(&error))?;
+        Ok(ends.iter().any(|(_, end)| from < *end))
+    }
+}
