@@ -112,6 +112,8 @@ pub enum Feature {
     DeliveryTimeouts,
     /// The image holds the order in which topics were created.
     TopicAges,
+    /// Brokers respond to [`crate::peer::request::ReadLast`].
+    Histories,
     /// Brokers respond to [`crate::peer::request::LacksTombstones`].
     TombstoneChecks,
     /// Brokers parse packed event ids.
@@ -174,6 +176,7 @@ impl Feature {
             | Self::NegativeOffsets
             | Self::SelectorRemoval
             | Self::TopicAges
+            | Self::Histories
             | Self::TombstoneChecks
             | Self::PackedIds
             | Self::KeyHistoryIndex

@@ -3,6 +3,7 @@
 //! Invariant F2: hashes only select the batches to read. A search compares the keys themselves, and
 //! reads every range of which it knows nothing, so its result is that of a filtered scan.
 
+pub mod history;
 pub mod summaries;
 pub mod windows;
 

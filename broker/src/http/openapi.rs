@@ -8,6 +8,7 @@ use axum::response::{Html, IntoResponse, Response};
 use http::{HeaderValue, Method, header};
 use pubsub_core::wire::client::{PublishedBatch, PublishedMany};
 use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::wire::history::History;
 use pubsub_core::wire::selected::{
     PolledTopics, SubscribeTopics, SubscribedTopics, UnsubscribeTopics, UnsubscribedTopics,
 };
@@ -25,7 +26,7 @@ use utoipa::openapi::{ObjectBuilder, Ref, RefOr, Schema, Type};
     ),
     servers((url = "/v1", description = "This broker, with the version prefix"), (url = "/", description = "This broker, without the \
         version prefix")),
-    components(schemas(PolledTopics, SubscribeTopics, SubscribedTopics, UnsubscribeTopics, UnsubscribedTopics, PublishedMany, PublishedBatch))
+    components(schemas(History, PolledTopics, SubscribeTopics, SubscribedTopics, UnsubscribeTopics, UnsubscribedTopics, PublishedMany, PublishedBatch))
 )]
 struct Api;
 

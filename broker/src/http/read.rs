@@ -1,5 +1,6 @@
 //! Routes that read records: for a group or a consumer, by offset or time, or as a live stream.
 
+mod history;
 pub(crate) mod json;
 pub(crate) mod key;
 mod page;

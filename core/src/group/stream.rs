@@ -18,11 +18,11 @@
 mod event_id;
 pub mod order;
 
-pub use event_id::{EventId, IdForm, write_id};
+pub use event_id::{EventId, IdForm, packed_id};
 
 use super::Held;
 use crate::ids::{Offset, TopicId};
-use event_id::{before, behind};
+use event_id::{before, behind, write_id};
 use std::collections::BTreeMap;
 
 /// How a stream's offsets are committed.
@@ -117,6 +117,22 @@ impl Stream {
             member_epoch: None,
             places: BTreeMap::new(),
         }
+    }
+
+    /// Creates a new stream without stored offsets, whose start offsets are known.
+    pub fn starting_at(topic: TopicId, partitions: u32, starts: &BTreeMap<u32, Offset>) -> Self {
+        let mut stream = Self::new(topic, partitions, Commits::Never, BTreeMap::new());
+        for (&partition, &from) in starts {
+            let place = stream.begin_place(&Readable {
+                partition,
+                committed: -1,
+                by_other: false,
+                is_set: false,
+            });
+            stream.places.insert(partition, place);
+            stream.begin(partition, from, false);
+        }
+        stream
     }
 
     /// Returns whether a partition was added after the client started streaming.

@@ -15,6 +15,7 @@ use crate::delay::listing::{Cancel, Discard, List, Read};
 use crate::ids::{At, Offset, TopicId, TopicName, TopicPartition};
 use crate::mirror::wire::Extension;
 use crate::record::timestamps::TimeQuery;
+use crate::search::Keys;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -50,7 +51,7 @@ envelope! {
     Request {
         CountBytes, Delayed, Describe, DropCached, ExportDelayed, ExportMirror, ExportProgress,
         ExportRecords, Fetch, FindKey, ImportMirror, ImportRecords, LacksTombstones, ListEpochs,
-        ListOffset, ListProducers, LookUp, Propose, Purge, ReadRecord, SearchTime, Settle;
+        ListOffset, ListProducers, LookUp, Propose, Purge, ReadLast, ReadRecord, SearchTime, Settle;
         GroupReports, ListOpenTransactions, Load, ReplicaSizes, TenantUsage
     }
 }
@@ -82,6 +83,7 @@ impl Request {
             Self::Fetch(Fetch { bytes_max: 1.., .. })
                 | Self::ExportRecords(_)
                 | Self::ExportMirror(ExportMirror(_, 1..))
+                | Self::ReadLast(_)
                 | Self::ReadRecord(_)
                 | Self::Delayed(Delayed(.., DelayedQuery::Read(_)))
         )
@@ -222,6 +224,27 @@ pub struct LookUp {
     pub partitions: Vec<u32>,
     #[serde(skip)]
     pub key: Bytes,
+}
+
+/// Searches the receiver's replica backward for the records of some keys. The receiver must support
+/// `Feature::Histories`.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ReadLast {
+    pub partition: TopicPartition,
+    pub end: Offset,
+    pub keys: Box<Keys>,
+    pub records_max: u64,
+    pub bytes_max: usize,
+}
+
+/// How far a [`ReadLast`] has come.
+#[derive(Serialize, Deserialize)]
+pub struct Searched {
+    pub left: Range<Offset>,
+    /// No record that is left is newer.
+    pub reached_ms: i64,
+    /// The size of all batches that were read.
+    pub bytes: usize,
 }
 
 /// Reads a record that [`LookUp`] found.

@@ -1,6 +1,7 @@
 //! `GET /topics/{topic}/records`: reads a partition from a given offset or time, without using a
 //! committed offset. Brokers also use this route to read records from each other.
 
+use crate::http::read::history;
 use crate::http::read::json::{Layout, write_record};
 use crate::http::read::poll::{page_headers, write_polled};
 use crate::http::read::stream::follow;
@@ -98,13 +99,16 @@ struct ReadOptions {
     local: bool,
 }
 
-/// Returns committed records of one partition.
+/// Returns committed records of one partition, or the last records of all.
 #[utoipa::path(
     get, path = "/topics/{topic}/records", tag = "read",
     params(
-        ("partition" = Option<u32>, Query, minimum = 0, description = "Which partition; required if the topic has several"),
+        ("partition" = Option<u32>, Query, minimum = 0, description = "Which partition; required if the topic has several, except with `last`"),
         ("from" = Option<String>, Query, description = "`earliest` (default), `latest`, an offset, \
             `timestamp:<ms since 1970>`, or an RFC 3339 time"),
+        ("last" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Instead of `from`: return this many of \
+            the newest matching records. The response is then a `History`"),
+        ("before" = Option<String>, Query, description = "With `last`: the `before` of the previous response"),
         ("max_records" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Maximum number of records; default 100"),
         ("max_bytes" = Option<u64>, Query, minimum = 1, description = "Approximate maximum size in bytes; at least one record is returned"),
         ("wait_ms" = Option<u64>, Query, minimum = 0, maximum = 60000, description = "How long to wait for a record, in \
@@ -122,6 +126,7 @@ struct ReadOptions {
     responses(
         (status = 200, description = "Committed records, possibly none. `Accept` selects JSON, JSON lines, record batches or a live stream",
          content((Polled = "application/json"), (String = "application/x-ndjson"), (Vec<u8> = "application/vnd.pubsub.batch"), (String = "text/event-stream"))),
+        (status = 409, description = "CONFLICT: `before` belongs to another topic", body = Problem),
         (status = 413, description = "RECORD_TOO_LARGE: the next batch exceeds 4 MiB, and `Accept` is the batch \
             media type without `;large=true`", body = Problem),
         (status = 422, description = "OFFSET_OUT_OF_RANGE, VALIDATION_FAILED", body = Problem),
@@ -134,8 +139,21 @@ pub(crate) async fn records(
     Segments(name): Segments<String>,
     call: Call,
 ) -> ServiceResult<Response> {
-    let mut wanted = wanted(&call)?;
     let form = form(&call.headers);
+    if call
+        .query()
+        .given()
+        .any(|(name, _)| name == "last" || name == "before")
+    {
+        if form != Form::Json {
+            let msg =
+                "the last records are returned as one JSON object: accept JSON, or use /stream";
+            return Err(ServiceError::field("value_error", &["query", "last"], msg));
+        }
+        return Box::pin(history::read(&app, &name, call)).await;
+    }
+
+    let mut wanted = wanted(&call)?;
     let filter = std::mem::take(&mut wanted.filter);
     let (cx, filter) = match form {
         Form::Batches if filter.is_empty() => (call.cx.clone(), filter),

@@ -59,6 +59,8 @@ use std::sync::Arc;
             committed offset: `earliest` (default), `latest`, an offset, `timestamp:<ms since 1970>`, or \
             an RFC 3339 time. With `group_id` or `consumer_id`, an offset past the end of the partition is \
             treated as `latest`"),
+        ("last" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Instead of `from`: start with this many \
+            of the newest matching records. Not allowed with `group_id` or `consumer_id`"),
         ("commit" = Option<String>, Query, description = "With `auto` (default), the broker commits a \
             record's offset after sending the record and at least one later event. The broker does not \
             wait for you to process the record. With `manual`, you commit offsets with `POST /commit`"),

@@ -167,6 +167,17 @@ impl<'a> Query<'a> {
         })
     }
 
+    /// Reads `last`, which cannot be combined with the parameters `excluded`.
+    pub(crate) fn last(&mut self, excluded: &[&str]) -> Option<usize> {
+        let count = self.number("last", 1, POLL_RECORDS_MAX as usize)?;
+        for name in excluded {
+            if self.text(name).is_some() {
+                self.fault("value_error", name, format!("omit {name} when last is set"));
+            }
+        }
+        Some(count)
+    }
+
     /// Reads the parameters `key`, `key_prefix` and `filter`, each of which can be repeated.
     pub(crate) fn filter(&mut self) -> Filter {
         let mut filter = Filter::default();

@@ -19,6 +19,7 @@ use crate::service::groups::patterns::first_matches;
 use crate::service::limits::memory::Lease;
 use crate::service::read::fetch::rotation::Filled;
 use crate::service::read::fetch::{beyond, is_beyond};
+use crate::service::read::history::LastRecords;
 use crate::service::read::offsets::end_of;
 use crate::service::read::reader::{Identity, ReaderSession, Selecting};
 use crate::service::read::tails::Encode;
@@ -26,14 +27,15 @@ use crate::service::topics::Topic;
 use at_tail::AtTail;
 use format::{Format, Ids};
 use from_log::LastRead;
-use lanes::{Lane, Lanes};
+use lanes::{Gap, Lane, Lanes};
 use pubsub_core::feature::Feature;
 use pubsub_core::filter::Filter;
 use pubsub_core::group::Reader;
 use pubsub_core::group::selectors::Matches;
 use pubsub_core::group::stream::order::TimeOrder;
-use pubsub_core::group::stream::{Commits, EventId, Rebalanced};
+use pubsub_core::group::stream::{Commits, EventId, Rebalanced, Stream};
 use pubsub_core::ids::TopicPartition;
+use pubsub_core::limits::POLL_BYTES_MAX;
 use pubsub_core::limits::PUBLISH_TIMEOUT_MS_DEFAULT;
 use pubsub_core::peer::Start;
 use pubsub_core::position::Position;
@@ -71,6 +73,8 @@ pub(crate) struct StreamOptions {
     /// may read.
     pub(crate) only: Option<u32>,
     pub(crate) start: Start,
+    /// Instead of `start`: how many of the newest matching records a new stream begins with.
+    pub(crate) last: Option<usize>,
     pub(crate) commits: Commits,
     pub(crate) filter: Arc<Filter>,
     /// The limits for one chunk, which is a group of events that are written to the client
@@ -146,10 +150,7 @@ impl Follower {
         let mut lanes = match source {
             Source::Topic(topic, resumed) => {
                 cx.may_consume(topic.name.as_str(), wanted.who.reader.group())?;
-                if resumed.is_none() {
-                    check_start(&service, &topic, &wanted).await?;
-                }
-                Lanes::of_topic(topic, resumed, &wanted)
+                open_topic(&service, &cx, topic, resumed, &wanted).await?
             }
             Source::Selector(selector, resumed) => {
                 select_first(&service, &cx, selector, resumed, &wanted).await?
@@ -307,6 +308,37 @@ impl Follower {
 
 fn after(milliseconds: RangeInclusive<u64>) -> Instant {
     Instant::now() + Duration::from_millis(rand::random_range(milliseconds))
+}
+
+/// Returns the lane with which a stream of one topic starts.
+async fn open_topic(
+    service: &Service,
+    cx: &Context,
+    topic: Topic,
+    resumed: Option<EventId>,
+    wanted: &StreamOptions,
+) -> ServiceResult<Lanes> {
+    let is_new = resumed.is_none();
+    if is_new {
+        check_start(service, &topic, wanted).await?;
+    }
+    let mut lanes = Lanes::of_topic(topic, resumed, wanted);
+
+    let is_replaced = lanes.gaps.iter().any(|(_, gap)| *gap == Gap::Replaced);
+    if let Some(count) = wanted.last.filter(|_| is_new || is_replaced) {
+        let Lane { topic, stream, .. } = &mut lanes[0];
+        let last = LastRecords {
+            service,
+            cx,
+            topic,
+            only: wanted.only,
+            filter: &wanted.filter,
+            count,
+            bytes_max: POLL_BYTES_MAX,
+        };
+        *stream = Stream::starting_at(topic.id, topic.partitions(), &last.starts().await?);
+    }
+    Ok(lanes)
 }
 
 /// Rejects a start offset that is far past the end of the log.

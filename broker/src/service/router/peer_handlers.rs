@@ -44,6 +44,7 @@ async fn reserve(service: &Service, request: &mut Request) -> ServiceResult<Leas
             *bytes_max = POLL_BYTES_MAX;
             (vec![*at], bytes_max)
         }
+        Request::ReadLast(read) => (vec![read.partition], &mut read.bytes_max),
         Request::ReadRecord(request::ReadRecord(at, _)) => (vec![*at], &mut 1),
         &mut Request::Delayed(Delayed(at, topic, _)) => {
             (vec![TopicPartition { topic, ..at }], &mut 1)
@@ -76,6 +77,7 @@ async fn dispatch(service: &Service, request: Request) -> Vec<u8> {
         Request::LookUp(it) => serve(service, it).await,
         Request::Propose(it) => serve(service, it).await,
         Request::Purge(it) => serve(service, it).await,
+        Request::ReadLast(it) => serve(service, it).await,
         Request::ReadRecord(it) => serve(service, it).await,
         Request::SearchTime(it) => serve(service, it).await,
         Request::Settle(it) => serve(service, it).await,

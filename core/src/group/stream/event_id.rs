@@ -96,6 +96,14 @@ impl EventId {
         is_ahead
     }
 
+    /// Returns the offsets that the client needs next.
+    pub fn next_offsets(&self) -> BTreeMap<u32, Offset> {
+        self.places
+            .iter()
+            .map(|(partition, last)| (*partition, behind(*last)))
+            .collect()
+    }
+
     /// Returns whether the id belongs to a topic other than `topic`.
     pub fn is_foreign_to(&self, topic: TopicId) -> bool {
         self.mark.is_some_and(|mark| mark != mark_of(topic))
@@ -136,7 +144,7 @@ pub(super) fn before(offset: Offset) -> i64 {
 }
 
 /// Writes an id with the last offsets of ascending partitions. Writes nothing if there are none.
-pub fn write_id(
+pub(super) fn write_id(
     out: &mut String,
     form: IdForm,
     (topic, partitions): (TopicId, u32),
@@ -159,6 +167,16 @@ pub fn write_id(
         }
     }
     write!(out, "@{:x}.{partitions}", mark_of(topic)).expect("text can be written to memory");
+}
+
+/// Returns the packed id of a client that needs these offsets next.
+pub fn packed_id(of: (TopicId, u32), next: &BTreeMap<u32, Offset>) -> String {
+    let mut id = String::new();
+    let offsets = next
+        .iter()
+        .map(|(partition, next)| (*partition, before(*next)));
+    write_id(&mut id, IdForm::Packed, of, offsets);
+    id
 }
 
 fn pack(out: &mut String, offsets: impl Iterator<Item = (u32, i64)>) {

@@ -72,6 +72,7 @@ pub(super) fn parse(call: &Call) -> ServiceResult<StreamOptions> {
         query.fault("value_error", "partition", msg);
     }
     let start = query.start("from");
+    let last = query.last(&["from", "group_id", "consumer_id"]);
     let member_epoch = query.number("member_epoch", 0, u64::MAX);
     let instance = query
         .text("instance")
@@ -125,6 +126,7 @@ pub(super) fn parse(call: &Call) -> ServiceResult<StreamOptions> {
         who,
         only,
         start,
+        last,
         commits,
         filter: Arc::new(filter),
         limits,

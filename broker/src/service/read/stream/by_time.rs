@@ -14,7 +14,9 @@ impl Follower {
     /// because another one may have a key's older records.
     pub(super) fn merges_by_time(&self) -> bool {
         let has_moved_keys = self.lanes.iter().any(|lane| lane.topic.entry.grown);
-        has_moved_keys && self.wanted.only.is_none() && !self.is_member()
+        (has_moved_keys || self.wanted.last.is_some())
+            && self.wanted.only.is_none()
+            && !self.is_member()
     }
 
     pub(super) fn put_oldest_first(&self, cursors: &mut [Cursor], bytes_max: usize) {
