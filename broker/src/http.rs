@@ -77,6 +77,11 @@ impl tower::Service<http::Request<Incoming>> for Api {
     fn call(&mut self, request: http::Request<Incoming>) -> Self::Future {
         let mut request = request.map(Body::new);
         dots::unescape(request.uri_mut());
+        if access::long_token::is_in_body(&request) {
+            let routes = self.0.routes.clone();
+            return Box::pin(access::long_token::into_get(request).then(|get| routes.oneshot(get)));
+        }
+
         let Some(topic) = self
             .0
             .publishing

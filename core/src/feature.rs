@@ -112,6 +112,8 @@ pub enum Feature {
     DeliveryTimeouts,
     /// The image holds the order in which topics were created.
     TopicAges,
+    /// Brokers accept a long token for an end user in the body of a request.
+    LongTokens,
     /// Brokers respond to [`crate::peer::request::ReadLast`].
     Histories,
     /// Brokers respond to [`crate::peer::request::LacksTombstones`].
@@ -176,6 +178,7 @@ impl Feature {
             | Self::NegativeOffsets
             | Self::SelectorRemoval
             | Self::TopicAges
+            | Self::LongTokens
             | Self::Histories
             | Self::TombstoneChecks
             | Self::PackedIds

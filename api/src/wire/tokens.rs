@@ -4,6 +4,15 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
 
+/// The maximum number of keys in a token.
+pub const KEYS_MAX: usize = 5_000;
+/// The maximum length of a token that fits into a URL or a header, which many proxies limit to 8 KiB.
+pub const SHORT_TOKEN_BYTES_MAX: usize = 4 << 10;
+/// The maximum length of any token for an end user.
+pub const LONG_TOKEN_BYTES_MAX: usize = 320 << 10;
+/// A `POST` request with a body of this type is a `GET` request, whose token is that body.
+pub const TOKEN_MEDIA_TYPE: &str = "application/vnd.pubsub.token";
+
 /// The body of `POST /topics/{topic}/tokens`. It needs at least one key or key prefix.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -61,7 +70,8 @@ impl TokenRequest {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct EndUserToken {
-    /// The token. Send it as `Authorization: Bearer TOKEN`, or as the query parameter `token`.
+    /// The token. Send it as `Authorization: Bearer TOKEN`, or as the query parameter `token`. If it exceeds 4,096
+    /// bytes, use `POST` in place of `GET`, and send it as a body of type `application/vnd.pubsub.token`.
     pub token: String,
     /// When the token expires, in milliseconds since 1970.
     pub expires_ms: i64,

@@ -9,17 +9,17 @@ use crate::clock::wall_ms;
 use crate::net::connection::Loan;
 use pubsub_client::peer_auth::PeerSecret;
 use pubsub_client::ticket::{Claims, Kind, TICKET_LIFE_MAX};
-use pubsub_core::access::{Action, TOKEN_BYTES_MAX, What};
+use pubsub_core::access::{Action, What};
 use pubsub_core::feature::Feature;
 use pubsub_core::filter::Filter;
 use pubsub_core::ids::{ClusterId, TopicId, TopicName};
-use pubsub_core::wire::tokens::EndUserToken;
+use pubsub_core::wire::tokens::{EndUserToken, LONG_TOKEN_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 const RESTRICTED: &str = "a token for end users can only read its own keys in its topic, with a stream \
-    (GET /topics/TOPIC/stream, or a client's stream()) or a plain read of the records or poll URL. \
+    (GET /topics/TOPIC/stream, or a client's stream()) or a plain read of the records, keys or poll URL. \
     Everything else needs an ordinary token, including consumers and `pubsub subscribe`";
 
 /// What a token allows, and to whom. Unknown fields are rejected, because a later release may add a
@@ -77,6 +77,10 @@ impl EndUser {
     /// Returns a name that identifies the subject and its issuer.
     pub(crate) fn name(&self) -> &Arc<str> {
         &self.name
+    }
+
+    pub(crate) fn key_count(&self) -> usize {
+        self.scope.keys.len()
     }
 
     pub(crate) fn topic_id(&self) -> TopicId {
@@ -290,7 +294,7 @@ impl Access {
         let cluster = cluster.ok_or(Denied::Undecided)?;
         let secret = self.0.secret.as_ref();
         secret
-            .filter(|_| token.len() <= TOKEN_BYTES_MAX)
+            .filter(|_| token.len() <= LONG_TOKEN_BYTES_MAX)
             .and_then(|secret| Contents::read(secret, token))
             .filter(|Contents { scope, .. }| {
                 // A filter without keys would match every record.

@@ -2,6 +2,7 @@
 //! permission. Each route declares the permission that it requires. A route without such a
 //! declaration requires an administrator.
 
+pub(super) mod long_token;
 pub(crate) mod session;
 
 use crate::auth::{Access, Principal, Via};
@@ -96,6 +97,10 @@ pub(super) fn check(
     request: &Request,
     route: Option<Matched<'_>>,
 ) -> Result<(), ServiceError> {
+    if let Some(unread_token) = request.extensions().get::<ServiceError>() {
+        return Err(unread_token.clone());
+    }
+
     let is_checked = !matches!(cx.principal, Principal::System | Principal::Anybody);
     let Some(route) = route.filter(|_| is_checked) else {
         return Ok(());

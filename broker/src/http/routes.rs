@@ -47,7 +47,7 @@ fn records() -> Vec<Route> {
         route!(read::stream::stream_topics => Token),
         route!(read::poll::poll => Consume).serves_end_users(),
         route!(tokens::issue_token => Consume),
-        route!(read::key::look_up => Consume),
+        route!(read::key::look_up => Consume).serves_end_users(),
         // The empty key needs its own route, because `{key}` does not match an empty segment.
         Route::get(
             "/topics/{topic}/keys/",

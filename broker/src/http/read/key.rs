@@ -33,6 +33,7 @@ struct KeyRecord {
     params(
         ("key" = String, Path, description = "The key, percent-encoded; at most 8,192 bytes"),
         ("key_encoding" = Option<String>, Query, description = "`base64` if the key is given in URL-safe base64"),
+        ("token" = Option<String>, Query, description = "A token for an end user. No other kind is accepted in the URL"),
     ),
     responses(
         (status = 200, description = "The record", body = KeyRecord),

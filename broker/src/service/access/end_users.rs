@@ -10,15 +10,15 @@ use pubsub_core::feature::Feature;
 use pubsub_core::filter::{Filter, TERMS_MAX};
 use pubsub_core::ids::TopicId;
 use pubsub_core::wire::error::ProblemCode;
-use pubsub_core::wire::tokens::{EndUserToken, TokenRequest};
+use pubsub_core::wire::tokens::{
+    EndUserToken, KEYS_MAX, LONG_TOKEN_BYTES_MAX, SHORT_TOKEN_BYTES_MAX, TokenRequest,
+};
 use std::sync::Arc;
 use tokio::time::Instant;
 
 const TTL_MS_DEFAULT: u64 = 15 * 60_000;
 const TTL_MS_MAX: u64 = 12 * 3_600_000;
 const SUBJECT_BYTES_MAX: usize = 255;
-/// The maximum length of a token. It travels in URLs, which many proxies limit to 8 KiB.
-const SIGNED_BYTES_MAX: usize = 4 << 10;
 
 /// Issues a token that narrows the caller's `read` permission to some keys of one topic.
 ///
@@ -81,9 +81,14 @@ fn sign_token(
             "the brokers need PUBSUB_CLUSTER_SECRET to sign a token, and that variable is not set",
         ));
     };
-    if issued.token.len() > SIGNED_BYTES_MAX {
+    let bytes_max = if service.all_support(Feature::LongTokens) {
+        LONG_TOKEN_BYTES_MAX
+    } else {
+        SHORT_TOKEN_BYTES_MAX
+    };
+    if issued.token.len() > bytes_max {
         let msg = format!(
-            "the token would have {} bytes, and the maximum is {SIGNED_BYTES_MAX}: use fewer keys, or a \
+            "the token would have {} bytes, and the maximum is {bytes_max}: use fewer keys, or a \
              key prefix",
             issued.token.len()
         );
@@ -126,6 +131,22 @@ impl Context {
         Ok((cx, filter))
     }
 
+    /// Returns the context with which to look up `key`, and no other.
+    ///
+    /// # Errors
+    /// See [`Self::for_filtered_read`].
+    pub(in crate::service) fn for_lookup(
+        &self,
+        topic_name: &str,
+        key: &[u8],
+    ) -> ServiceResult<Context> {
+        let (cx, allowed) = self.for_filtered_read(topic_name, Filter::default())?;
+        if !allowed.allows_key(Some(key)) {
+            return Err(Denied::Forbidden("this token does not allow the key".to_owned()).into());
+        }
+        Ok(cx)
+    }
+
     /// If the caller is an end user, returns a name that identifies its subject and issuer.
     pub(crate) fn end_user(&self) -> Option<Arc<str>> {
         self.principal.end_user().map(|user| user.name().clone())
@@ -159,8 +180,11 @@ fn validate(request: &TokenRequest) -> ServiceResult<()> {
         return Err(invalid("subject", msg));
     }
 
-    if !(1..=TERMS_MAX).contains(&(request.keys.len() + request.key_prefixes.len())) {
-        let msg = format!("a token needs from 1 to {TERMS_MAX} keys and key prefixes");
+    let prefixes = request.key_prefixes.len();
+    if !(1..=KEYS_MAX).contains(&(request.keys.len() + prefixes)) || prefixes > TERMS_MAX {
+        let msg = format!(
+            "a token needs from 1 to {KEYS_MAX} keys, of which {TERMS_MAX} may be prefixes"
+        );
         return Err(invalid("keys", msg));
     }
     if request.keys.iter().any(String::is_empty) {

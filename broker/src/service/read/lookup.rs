@@ -8,7 +8,7 @@ use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, unavailable, unreadable};
 use crate::service::limits::memory::Lease;
-use crate::service::read::fetch::reserve_read;
+use crate::service::read::fetch::{Reading, reserve_read};
 use crate::service::router::Operation;
 use crate::service::router::attempts::Destination;
 use crate::service::router::reply::WithBatches;
@@ -62,15 +62,15 @@ pub(crate) async fn look_up(
     name: &str,
     key: &[u8],
 ) -> ServiceResult<Found> {
+    let cx = &cx.for_lookup(name, key)?;
     cx.may_consume(name, None)?;
     check_key(key).map_err(|msg| ServiceError::field("value_error", &["path", "key"], msg))?;
     let topic = compacted_topic(service, cx, name).await?;
     service
         .require_level(Feature::KeyLookup, "key lookups")
         .await?;
-    service
-        .quotas
-        .admit_read(cx, std::slice::from_ref(&topic), Instant::now())
+    Reading::of(service, &topic, cx)
+        .admit(Instant::now())
         .await?;
 
     let until = Instant::now() + RETRY_FOR;

@@ -59,6 +59,8 @@ const CONTROL_SOON: Duration = Duration::from_millis(1_000);
 /// The timeout for joining the consumer group when a stream is opened. It is long enough for a
 /// failed coordinator to be replaced.
 const OPEN_WAIT: Duration = Duration::from_millis(PUBLISH_TIMEOUT_MS_DEFAULT);
+/// This many keys of a token need about as much memory as an idle stream.
+const KEYS_PER_SLOT: usize = 128;
 
 /// What a stream reads, and the id of the last event that its client received.
 pub(crate) enum Source {
@@ -195,6 +197,16 @@ impl Follower {
 
     fn session(&self) -> ReaderSession<'_> {
         ReaderSession::new(&self.service, &self.cx, &self.wanted.who)
+    }
+
+    /// Returns how many streams this one counts as in the broker's limit, by the memory it needs.
+    pub(crate) fn weight(&self) -> usize {
+        let keys = self
+            .cx
+            .principal
+            .end_user()
+            .map_or(0, |user| user.key_count());
+        self.lanes.weight() + keys / KEYS_PER_SLOT
     }
 
     pub(crate) fn is_member(&self) -> bool {

@@ -74,7 +74,7 @@ impl Writer {
     /// Returns the next chunk, and whether it is the last. Returns `None` if the stream has lost
     /// its slot.
     async fn next(&mut self) -> Option<(Pieces, bool)> {
-        if !self.slot.keep(self.follower.lanes.weight()) {
+        if !self.slot.keep(self.follower.weight()) {
             return None;
         }
         let lanes = self.follower.lanes.iter_mut();

@@ -292,7 +292,7 @@ impl Lanes {
         lanes.map(|lane| lane.topic.entry.partitions.len()).sum()
     }
 
-    /// Returns how many streams this one counts as in the broker's limit, by the memory it needs.
+    /// Returns how many idle streams need as much memory as these lanes.
     pub(crate) fn weight(&self) -> usize {
         let more_topics = self.lanes.len().saturating_sub(1);
         1 + (self.partition_count() + more_topics * PARTITIONS_PER_TOPIC) / PARTITIONS_PER_SLOT
