@@ -190,7 +190,7 @@ pub(crate) async fn records(
         bytes_max,
         lease,
         ..
-    } = reading.scan(vec![cursor], &filter, wanted.until).await?;
+    } = reading.poll(vec![cursor], &filter, wanted.until).await?;
     let (_, mut page) = pages.pop().ok_or_else(|| nobody(partition))?;
     if form == Form::Batches {
         page.cut_at_log_start()

@@ -311,6 +311,7 @@ impl Operation for DropCached {
 
     async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
         service.pages.drop_partition(self.0);
+        service.tails.drop_partition(self.0);
         Ok(())
     }
 }

@@ -199,7 +199,11 @@ impl<'a> Poll<'a> {
             newest: wanted.prefer.is_none(),
             ..session.reading(&self.topics, (wanted.records_max, wanted.bytes_max))
         };
-        match reading.scan(cursors, &wanted.filter, until).await {
+        let read = match wanted.prefer {
+            Some(_) => Box::pin(reading.scan(cursors, &wanted.filter, until)).await,
+            None => reading.poll(cursors, &wanted.filter, until).await,
+        };
+        match read {
             Err(error) if is_gone(&error) && matches!(wanted.source, Source::Selector(..)) => {
                 session
                     .pause(until.min(Instant::now() + STANDBY_PAUSE))

@@ -1,8 +1,8 @@
 //! The main loop of a record stream to one client. It produces one chunk of events at a time, at
 //! the rate at which the client consumes them.
 //!
-//! A stream without stored offsets takes its records from the shared tails while it is near the end
-//! of its topics. Any other stream reads from the log, renews its membership and commits offsets.
+//! A stream without a group takes its records from the shared tails while it is near the end of its
+//! topics. Any other stream reads from the log.
 
 mod at_tail;
 mod by_time;
@@ -125,6 +125,8 @@ pub(crate) struct Follower {
     /// Whether the client has had an id, on this connection or an earlier one.
     has_started: bool,
     renew_at: Instant,
+    /// A stream at the tails does not commit before this time.
+    commit_at: Instant,
     session_ends: Instant,
     /// When the stream last wrote a chunk of events to its client.
     pub(crate) written_at: Instant,
@@ -176,6 +178,7 @@ impl Follower {
             order: TimeOrder::default(),
             has_started,
             renew_at: now,
+            commit_at: now,
             session_ends: now + OPEN_WAIT,
             written_at: now,
             control_at: after(FIRST_CONTROL_MS),
@@ -235,6 +238,9 @@ impl Follower {
         }
         if self.must_select_again() {
             Box::pin(self.select_again()).await?;
+        }
+        if self.at_tail.is_some() && self.wanted.commits != Commits::Never {
+            self.keep_offsets_at_tails().await?;
         }
         self.authorize()?;
 

@@ -1,7 +1,8 @@
-//! Shares the newest records of a topic among the streams that follow it. One task per tail reads
-//! and encodes each record once. The rules are in [`pubsub_core::tail`].
+//! Shares the newest records of a topic among the streams or polls that follow it. One task per tail
+//! reads and encodes each record once. The rules are in [`pubsub_core::tail`].
 
 mod feed;
+mod polls;
 
 use crate::service::Service;
 use crate::service::context::Context;
@@ -9,7 +10,7 @@ use crate::service::read::page::Page;
 use crate::service::topics::Topic;
 use pubsub_core::Mono;
 use pubsub_core::filter::Filter;
-use pubsub_core::ids::{Offset, TopicId};
+use pubsub_core::ids::{Offset, TopicId, TopicPartition};
 use pubsub_core::pool::{self, STREAMS_PERCENT_DEFAULT};
 use pubsub_core::record::Record;
 use pubsub_core::tail::{Behind, Entry, SubscriberId, Tail};
@@ -30,13 +31,22 @@ const SCANNED_BYTES_PER_OFFSET: usize = 64;
 /// Appends a record of a partition as subscribers receive it. Returns its size for the read quota.
 pub(crate) type Encode = fn(&mut Vec<u8>, u32, &Record<'_>) -> usize;
 
-/// A topic, and the one partition that the tail covers if it does not cover all.
-type Key = (TopicId, Option<u32>);
+/// A topic, the one partition that the tail covers if it does not cover all, and its subscribers.
+type Key = (TopicId, Option<u32>, Audience);
+
+/// The subscribers that can share an encoding.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(in crate::service) enum Audience {
+    Streams,
+    Polls,
+}
 
 /// This broker's tails.
 #[derive(Default)]
 pub(in crate::service) struct Tails {
     running: Mutex<HashMap<Key, Arc<Shared>>>,
+    /// The number of running long polls that could share each tail.
+    polls: Mutex<HashMap<Key, usize>>,
     bytes: AtomicUsize,
     subscribers: AtomicUsize,
 }
@@ -61,6 +71,8 @@ struct State {
     is_closed: bool,
     /// Earlier records are not loaded before this time, because the last attempt failed.
     rewind_after: Instant,
+    /// When the last subscriber left.
+    left_at: Instant,
 }
 
 /// The numbers that metrics report about the tails.
@@ -76,6 +88,7 @@ pub(in crate::service) struct Joining<'a> {
     pub(in crate::service) topic: &'a Topic,
     /// The only partition that the stream reads, if it does not read all.
     pub(in crate::service) only: Option<u32>,
+    pub(in crate::service) audience: Audience,
     /// The stream's next offset in each partition.
     pub(in crate::service) positions: Vec<(u32, Offset)>,
     /// The ends that the stream has just read from the log, if it has.
@@ -97,6 +110,21 @@ pub(in crate::service) struct Subscription {
 impl Tails {
     fn running(&self) -> MutexGuard<'_, HashMap<Key, Arc<Shared>>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn polls(&self) -> MutexGuard<'_, HashMap<Key, usize>> {
+        self.polls.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Drops a partition's records after a purge, of which a broker without a replica would learn
+    /// only with its next read.
+    pub(in crate::service) fn drop_partition(&self, at: TopicPartition) {
+        let running = Vec::from_iter(self.running().values().cloned());
+        for shared in running.iter().filter(|shared| shared.key.0 == at.topic) {
+            self.change(shared, |state| {
+                state.tail.restart(at.partition, Offset::MAX)
+            });
+        }
     }
 
     /// Returns the memory that a tail may use if it now uses `own`. That is an equal share, or half
@@ -144,7 +172,7 @@ pub(in crate::service) async fn subscribe_to_tail(
     service: &Service,
     joining: Joining<'_>,
 ) -> Option<Subscription> {
-    let key = (joining.topic.id, joining.only);
+    let key = (joining.topic.id, joining.only, joining.audience);
     let running = service.tails.running().get(&key).cloned();
     let Some(shared) = running else {
         return start_tail(service, &joining);
@@ -153,13 +181,17 @@ pub(in crate::service) async fn subscribe_to_tail(
     if let Some(subscription) = subscribe(service, &shared, &joining) {
         return Some(subscription);
     }
+    if joining.audience == Audience::Polls {
+        // A poll that is behind returns at once, so there is no wait to share.
+        return None;
+    }
     feed::rewind(service, &shared, joining.topic, &joining.positions).await;
     subscribe(service, &shared, &joining)
 }
 
 fn start_tail(service: &Service, joining: &Joining<'_>) -> Option<Subscription> {
     let starts = joining.starts.as_ref()?;
-    let key = (joining.topic.id, joining.only);
+    let key = (joining.topic.id, joining.only, joining.audience);
 
     let tenant = service
         .quotas
@@ -188,6 +220,7 @@ fn start_tail(service: &Service, joining: &Joining<'_>) -> Option<Subscription> 
             is_closed: false,
             watermarks: BTreeMap::new(),
             rewind_after: Instant::now(),
+            left_at: Instant::now(),
         }),
         rewinding: tokio::sync::Mutex::default(),
     });
@@ -297,7 +330,10 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        self.shared.state().tail.unsubscribe(self.id);
+        let mut state = self.shared.state();
+        state.tail.unsubscribe(self.id);
+        state.left_at = Instant::now();
+
         let subscribers = &self.service.tails.subscribers;
         subscribers.fetch_sub(1, Ordering::Relaxed);
     }

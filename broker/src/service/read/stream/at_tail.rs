@@ -6,7 +6,7 @@ use super::lanes::Lane;
 use super::{Event, Follower};
 use crate::service::error::ServiceResult;
 use crate::service::read::selection::await_image_after;
-use crate::service::read::tails::{Joining, Subscription, subscribe_to_tail};
+use crate::service::read::tails::{Audience, Joining, Subscription, subscribe_to_tail};
 use pubsub_core::group::stream::Commits;
 use pubsub_core::ids::Offset;
 use pubsub_core::quota::Rate;
@@ -27,13 +27,15 @@ const ID_BYTES_PER_PARTITION: usize = 12;
 const NEAR_END_OFFSETS: Offset = 500;
 /// The pause before a stream at the end of its topics tries again to subscribe.
 const SUBSCRIBE_PAUSE: Duration = Duration::from_secs(1);
+/// The shortest time between commits. Otherwise a record would cause one for every subscriber.
+const COMMIT_EVERY: Duration = Duration::from_secs(1);
 
 /// A stream's subscriptions to the tails of all its topics.
 pub(super) struct AtTail {
     /// One for each lane, in the same order.
     subscriptions: Vec<Subscription>,
     waker: Arc<Notify>,
-    /// Fires when a control event is due. It is kept, so that a delivery does not restart a timer.
+    /// Fires when a control event or a commit is due. It is kept, so that a delivery does not restart a timer.
     timer: Pin<Box<Sleep>>,
     may_have_records: bool,
     /// The lane that is asked first, so that a busy topic cannot starve the others.
@@ -52,10 +54,10 @@ impl Follower {
     /// # Cancel safety
     /// This method is cancel safe.
     pub(crate) async fn idle(&mut self) {
+        let until = self.upkeep_at();
         let Some(at_tail) = self.at_tail.as_mut().filter(|it| !it.may_have_records) else {
             return;
         };
-        let until = self.control_at;
         let (waker, timer) = (&at_tail.waker, &mut at_tail.timer);
 
         let upkeep = async {
@@ -75,10 +77,39 @@ impl Follower {
         };
     }
 
-    /// Returns whether this kind of stream can use the tails. Streams with stored offsets cannot,
-    /// because they must renew and commit between their reads.
+    /// Returns whether this kind of stream can use the tails. A member cannot, because its
+    /// partitions change.
     pub(super) fn can_use_tails(&self) -> bool {
-        self.wanted.commits == Commits::Never && !self.lanes.is_empty()
+        !self.is_member() && !self.lanes.is_empty()
+    }
+
+    /// Returns when a stream at the tails commits next, if it has anything to commit.
+    fn next_commit_at(&self) -> Option<Instant> {
+        let is_due = self.lanes.iter().any(|lane| !lane.stream.due().is_empty());
+        is_due.then_some(self.commit_at)
+    }
+
+    fn upkeep_at(&self) -> Instant {
+        if self.wanted.commits == Commits::Never {
+            return self.control_at;
+        }
+        let at = self.next_control_at().min(self.renew_at);
+        self.next_commit_at()
+            .map_or(at, |commit_at| commit_at.min(at))
+    }
+
+    /// Commits and renews if that is due, for a stream with stored offsets.
+    pub(super) async fn keep_offsets_at_tails(&mut self) -> ServiceResult<()> {
+        let now = Instant::now();
+        if self.next_commit_at().is_some_and(|at| at <= now) {
+            let stored = Box::pin(self.commit()).await?;
+            self.note_commits(stored);
+            self.commit_at = Instant::now() + COMMIT_EVERY;
+        }
+        if self.renew_at <= now && !Box::pin(self.join()).await?.is_empty() {
+            self.leave_tails();
+        }
+        Ok(())
     }
 
     /// Tries to subscribe to the tails of all topics. Returns whether that succeeded.
@@ -105,6 +136,7 @@ impl Follower {
                 cx: &self.cx,
                 topic: &lane.topic,
                 only: self.wanted.only,
+                audience: Audience::Streams,
                 positions: lane.positions(),
                 seen_ends: (self.last_read != LastRead::None).then_some(&lane.high_watermarks),
                 starts: is_near_end.then(|| tail_starts(lane)),
@@ -127,6 +159,7 @@ impl Follower {
                 may_have_records: true,
                 next_lane: 0,
             });
+            self.note_progress_at_tails();
         } else if is_near_end {
             self.subscribe_at = Instant::now() + SUBSCRIBE_PAUSE;
         }
@@ -163,6 +196,7 @@ impl Follower {
             lane.held_back = subscription.held_back();
             subscription.progress(|partition, left| {
                 lane.stream.skipped_to(partition, left.start);
+                lane.stream.readable(partition, left.end);
                 lane.high_watermarks.insert(partition, left.end);
             });
         }

@@ -1,6 +1,6 @@
 //! Fills a tail from the log: with new records, and with earlier ones for streams that resume.
 
-use super::{Encode, Shared};
+use super::{Audience, Encode, Shared};
 use crate::service::Service;
 use crate::service::context::SYSTEM;
 use crate::service::error::ServiceResult;
@@ -82,7 +82,15 @@ impl Feed {
         self.has_all_partitions()
             && !service.is_stopping()
             && service.require_contact(&SYSTEM, partitions).is_ok()
-            && self.shared.state().tail.subscribers() > 0
+            && self.has_audience()
+    }
+
+    /// One record can end all polls at once, and they come back a moment later.
+    fn has_audience(&self) -> bool {
+        let state = self.shared.state();
+        let awaits_polls =
+            self.shared.key.2 == Audience::Polls && state.left_at.elapsed() < READ_WAIT;
+        state.tail.subscribers() > 0 || awaits_polls
     }
 
     async fn read(&mut self) -> ServiceResult<ControlFlow<()>> {
