@@ -4,6 +4,7 @@ import { Admin } from './admin.js';
 import { BrokerBook, brokerList } from './brokers.js';
 import { Consumer } from './consumer.js';
 import { refusedWith } from './errors.js';
+import { readHistory } from './history.js';
 import { FLAG, FUNCTION, MILLISECONDS, OBJECT, checked, segment } from './options.js';
 import { Producer } from './producer.js';
 import { fromWire, keySegment } from './records.js';
@@ -147,6 +148,27 @@ export class Client {
    */
   async ack(topic, group, said) {
     await new Work(this.#transport, topic, group).ack(said);
+  }
+
+  /**
+   * Returns the `last` records that match a filter, 20 by default. It is fast for whole keys in a topic with `index_keys`.
+   * @template [T=any] The type of the records' values.
+   * @param {string} topic
+   * @param {import('./history.js').HistoryOptions} [options]
+   * @returns {Promise<import('./history.js').History<T>>}
+   */
+  history(topic, options = {}) {
+    return readHistory(this.#transport, topic, options);
+  }
+
+  /**
+   * Gets a new token from `endUserToken`, for example after the user has joined a room. Streams deliver every record of its keys
+   * that is published after this has resolved; `history` has the earlier ones.
+   * @returns {Promise<void>}
+   */
+  async renewToken() {
+    if (!this.#transport.tokens) throw new TypeError('renewToken needs a client with endUserToken');
+    await this.#transport.tokens.replace();
   }
 
   /**

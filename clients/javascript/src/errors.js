@@ -60,6 +60,13 @@ export function refusedWith(error, codes) {
   return error instanceof Refused && !(error instanceof TakenOver) && codes.includes(error.code);
 }
 
+/** Throw it from `endUserToken` if the user has no session. Requests and streams then fail with it, and are not retried. */
+export class LoggedOut extends PubsubError {
+  constructor(message = 'the user is logged out') {
+    super(message);
+  }
+}
+
 /** No broker took the request before the deadline. Nothing was done. */
 export class Unavailable extends PubsubError {
   /** @param {number} tries @param {number} waitedMs @param {string} last */

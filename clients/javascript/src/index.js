@@ -4,7 +4,7 @@ export { Admin } from './admin.js';
 export { Client } from './client.js';
 export { Consumer } from './consumer.js';
 export { MalformedAnswer, OutcomeUnknown, PartlyPublished, PubsubError, Refused, TakenOver, Unavailable } from './errors.js';
-export { MalformedResponse, PartiallyPublished } from './errors.js';
+export { LoggedOut, MalformedResponse, PartiallyPublished } from './errors.js';
 export { Producer } from './producer.js';
 export { partitionOfKey } from './records.js';
 export { RETRY } from './retry.js';
@@ -42,6 +42,10 @@ export * as default from './index.js';
  * @typedef {import('./pages.js').JobDetail<T>} JobDetail
  */
 /**
+ * @template [T=any]
+ * @typedef {import('./history.js').History<T>} History
+ */
+/**
  * @typedef {import('./pages.js').OpenJob} OpenJob
  * @typedef {import('./records.js').NewRecord} NewRecord
  * @typedef {import('./records.js').RecordOptions} RecordOptions
@@ -50,6 +54,9 @@ export * as default from './index.js';
  * @typedef {import('./producer.js').ProducerOptions} ProducerOptions
  * @typedef {import('./consumer.js').ConsumerOptions} ConsumerOptions
  * @typedef {import('./stream.js').StreamOptions} StreamOptions
+ * @typedef {import('./stream.js').StreamState} StreamState
+ * @typedef {import('./stream.js').Gap} Gap
+ * @typedef {import('./history.js').HistoryOptions} HistoryOptions
  * @typedef {import('./worker.js').WorkOptions} WorkOptions
  * @typedef {import('./work.js').Verdict} Verdict
  * @typedef {import('./transport.js').Settings} Settings

@@ -2,7 +2,8 @@
 
 import { OutcomeUnknown, TakenOver, UNNAMED, Unavailable, refusal, refusedWith } from './errors.js';
 import { EventParser } from './events.js';
-import { FILTER, START, TEXT } from './options.js';
+import { listedId } from './ids.js';
+import { FILTER, FUNCTION, START, TEXT, WHOLE } from './options.js';
 import { checked, filterQuery, fromText, isSelector, oneOf, placeOf, refuseNamedFilter, segment, topicOf } from './options.js';
 import { unlessEnding } from './process.js';
 import { fromWire } from './records.js';
@@ -27,24 +28,41 @@ import { judge } from './transport.js';
  * @property {'auto' | 'manual'} [commit] `auto` (default): a record is finished, and committed soon, once the next one is requested.
  *   `manual`: call `commit` after the work.
  * @property {string} [lastEventId] Goes on behind this event of an earlier stream.
+ * @property {number} [last] Instead of `start`: begins with this many of the newest matching records, up to 1,000.
+ * @property {(gap: Gap) => void} [onGap] Called if the stream may have missed records. By default, that is logged.
+ * @property {(state: StreamState) => void} [onState] Called when `state` changes.
  */
 
 /** @typedef {FollowOptions & import('./options.js').FilterOptions} StreamOptions */
+/** @typedef {'connecting' | 'open' | 'reconnecting' | 'closed'} StreamState */
+/** `topic` is null if a selector's stream cannot tell which topic it has lost. @typedef {{ topic: string | null, reason: string }} Gap */
 /** @typedef {{ topic: string, topic_id?: string, partition: number, offset: number }} Position */
 
 /**
- * What a stream tells: `kind` is `record`, `control`, `rebalance`, `warning` or what newer brokers send.
+ * What a stream tells: `kind` is `record`, `control`, `rebalance`, `gap`, `warning` or what newer brokers send.
  * @template [T=any]
  * @typedef {{ kind: string, data: any, id?: string, record?: ConsumerRecord<T> }} StreamEvent
  */
 
 /** @type {Record<keyof StreamOptions, import('./options.js').Kind>} */
-const OPTIONS = { group: TEXT, consumer: TEXT, start: START, commit: oneOf('auto', 'manual'), lastEventId: TEXT, ...FILTER };
+const OPTIONS = {
+  group: TEXT,
+  consumer: TEXT,
+  start: START,
+  commit: oneOf('auto', 'manual'),
+  lastEventId: TEXT,
+  last: WHOLE,
+  onGap: FUNCTION,
+  onState: FUNCTION,
+  ...FILTER,
+};
 
 /** Brokers show every few seconds that they live; one that is silent for so long is given up. */
 const SILENCE_MAX_MS = 20_000;
 /** The wait before a stream that ended is opened again, unless the broker said another one. */
 const REOPEN_MS = 100;
+/** A stream stays `open` for this long while it switches to a new token. */
+const RENEWAL_GRACE_MS = 2_000;
 /** While received records are waiting, finished ones are committed this often. */
 const COMMIT_EVERY_MS = 1_000;
 /** Twice as many topics as a selector can match. Beyond that, those that no event has named for longest are forgotten. */
@@ -74,6 +92,10 @@ export class Stream {
   #isRenewing = false;
   #waitMs = REOPEN_MS;
   #opened = false;
+  /** @type {StreamState} */
+  #state = 'connecting';
+  /** Whether the caller sees only records, so that other events can be short. */
+  #isMinimal = false;
   /** Whether there was a partition to read. */
   #placed = false;
   #broker = '';
@@ -107,7 +129,24 @@ export class Stream {
 
   /** Where the stream stands: what `lastEventId` takes another one from there, at any broker. */
   get lastEventId() {
-    return this.#lastEventId;
+    return listedId(this.#lastEventId);
+  }
+
+  /** The state of the connection. It is `closed` once a loop over the stream has ended. */
+  get state() {
+    return this.#state;
+  }
+
+  /** @param {StreamState} state */
+  #enter(state) {
+    if (state === this.#state || (this.#abort.signal.aborted && state !== 'closed')) return;
+    this.#state = state;
+    try {
+      this.#options.onState?.(state);
+    } catch (error) {
+      // A timer may be the caller.
+      this.#transport.settings.log(`pubsub: onState failed: ${error}`);
+    }
   }
 
   /** The broker that serves the stream now. */
@@ -117,7 +156,7 @@ export class Stream {
 
   /** @returns {AsyncGenerator<ConsumerRecord<T>, void>} */
   async *[Symbol.asyncIterator]() {
-    for await (const event of this.events()) {
+    for await (const event of this.#events(!this.#member.isNamed)) {
       if (event.record) yield event.record;
     }
   }
@@ -126,10 +165,18 @@ export class Stream {
    * Returns everything that the stream tells, records included.
    * @returns {AsyncGenerator<StreamEvent<T>, void>}
    */
-  async *events() {
+  events() {
+    return this.#events(false);
+  }
+
+  /** @param {boolean} isMinimal @returns {AsyncGenerator<StreamEvent<T>, void>} */
+  async *#events(isMinimal) {
+    this.#isMinimal = isMinimal;
+    this.#enter('connecting');
     try {
       yield* this.#follow();
     } finally {
+      this.#enter('closed');
       await unlessEnding();
     }
   }
@@ -139,11 +186,14 @@ export class Stream {
     this.#finish();
     while (!this.#abort.signal.aborted) {
       let reader;
+      const slow = this.#isRenewing ? setTimeout(() => this.#enter('reconnecting'), RENEWAL_GRACE_MS) : undefined;
       try {
         reader = await this.#open();
       } catch (error) {
         if (this.#abort.signal.aborted) return;
         throw error;
+      } finally {
+        clearTimeout(slow);
       }
       const parser = new EventParser();
       const disconnected = new AbortController();
@@ -151,6 +201,7 @@ export class Stream {
       try {
         const { signal } = this.#abort;
         for (let chunk = await next(reader, signal); chunk; chunk = await this.#nextChunk(reader)) {
+          if (this.#hasOutdatedToken()) break;
           for (const message of parser.feed(chunk)) {
             // A rebalance may take partitions away.
             if (message.event === 'rebalance' || performance.now() - this.#committedAt > COMMIT_EVERY_MS) await this.#commitFinished();
@@ -167,8 +218,15 @@ export class Stream {
         await reader.cancel().catch(() => {});
       }
       // The stream broke off or was closed: another broker is asked next.
-      if (!this.#isRenewing) this.#transport.avoid(this.#broker);
+      if (this.#isRenewing) continue;
+      this.#transport.avoid(this.#broker);
+      this.#enter('reconnecting');
     }
+  }
+
+  /** With such a token, ids would move past the records of the keys that the new one adds. The first id is needed in any case. */
+  #hasOutdatedToken() {
+    return this.#lastEventId !== undefined && this.#token !== undefined && !this.#transport.tokens?.isCurrent(this.#token);
   }
 
   /**
@@ -302,6 +360,7 @@ export class Stream {
     if (this.#closing) return this.#closing.catch(() => {});
     this.#abort.abort(new DOMException('the stream was closed', 'AbortError'));
     this.#closing = this.#close();
+    this.#enter('closed');
     return this.#closing;
   }
 
@@ -337,7 +396,7 @@ export class Stream {
   /** @returns {Promise<import('./transport.js').Reply>} */
   async #asked() {
     /** @type {Record<string, string>} */
-    const headers = { accept: 'text/event-stream' };
+    const headers = { accept: this.#isMinimal ? 'text/event-stream; format=minimal' : 'text/event-stream' };
     if (this.#lastEventId !== undefined) headers['last-event-id'] = this.#lastEventId;
     const query = {
       ...this.#member.fields,
@@ -345,6 +404,7 @@ export class Stream {
       ...filterQuery(this.#options),
       // For partitions that the last event does not name yet.
       from: fromText(this.#options.start),
+      last: this.#options.last,
       // The broker's `auto` would commit what it has sent, although the caller may never get to it.
       commit: this.#member.isNamed ? 'manual' : undefined,
     };
@@ -366,6 +426,8 @@ export class Stream {
    * @returns {StreamEvent<T> | undefined}
    */
   #take(message) {
+    // A broker that refuses a browser's stream sends only an error, and one that stops only a delay.
+    if (message.id !== undefined || (message.data !== '' && message.event !== 'error')) this.#enter('open');
     if (message.id !== undefined) this.#setEventId(message.id);
     if (message.retryMs !== undefined) this.#waitMs = message.retryMs;
     if (message.data === '') return undefined;
@@ -389,6 +451,7 @@ export class Stream {
       return undefined;
     }
 
+    if (kind === 'gap') this.#reportGap(data);
     if (kind !== 'record') {
       if (this.#hasSelector) this.#noteTopicStatus(kind, data);
       else this.#noteStatus(kind, data);
@@ -396,10 +459,20 @@ export class Stream {
     }
 
     const record = fromWire(this.#hasSelector ? data.topic : this.#topic, data);
+    if (this.#isMinimal && message.id === undefined && this.#lastEventId) this.#lastEventId += `~${data.partition}:${data.offset}`;
     if (this.#hasSelector && this.#member.isNamed) this.#noteSource(record, data.topic_id);
     if (this.#member.isNamed) this.#handed.set(keyOf(record), this.#positionOf(record));
     spansOf(this.#transport, record.topic, this.#options.group)?.receive([record]);
     return { kind, data, id: message.id, record };
+  }
+
+  /** @param {Gap} gap */
+  #reportGap(gap) {
+    if (this.#options.onGap) return this.#options.onGap(gap);
+
+    const { cooldown, settings } = this.#transport;
+    const message = `pubsub: the stream of ${gap.topic ?? this.#topic} may have missed records (${gap.reason})`;
+    if (cooldown.isDue([message])) settings.log(message);
   }
 
   /**

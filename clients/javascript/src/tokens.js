@@ -1,11 +1,12 @@
 // The short-lived tokens of an end user, which the application's backend supplies.
 
+import { LoggedOut } from './errors.js';
 import { shown } from './options.js';
 import { pause, unlessAborted } from './retry.js';
 
 /**
  * Gets a new token from the application's backend: the result of `admin.createToken`, or only its text. Without `ttl_ms`, a token is
- * renewed only after it has expired. `signal` is aborted when the client stops waiting.
+ * renewed only after it has expired. `signal` is aborted when the client stops waiting. Any error but `LoggedOut` is retried.
  * @typedef {(options: { signal: AbortSignal }) => Promise<string | { token: string, ttl_ms?: number }>} TokenCallback
  */
 
@@ -25,6 +26,8 @@ export class EndUserTokens {
   #expiresAt = 0;
   /** @type {Promise<string> | undefined} */
   #renewal;
+  /** Each ends the wait of one stream. @type {Set<() => void>} */
+  #waiting = new Set();
   #callback;
   #timeoutMs;
 
@@ -45,6 +48,17 @@ export class EndUserTokens {
     if (this.#token === token) this.#token = undefined;
   }
 
+  /** @param {string} token */
+  isCurrent(token) {
+    return this.#token === token;
+  }
+
+  /** Gets a token now. A call that is already running is of no use, because the backend may have read the user's keys before. */
+  async replace() {
+    await this.#renewal?.catch(() => {});
+    await this.#renew();
+  }
+
   /**
    * Renews a token before it expires, and resolves once it has been replaced. Rejects only if the signal is aborted.
    * @param {string} token
@@ -52,7 +66,7 @@ export class EndUserTokens {
    */
   async awaitReplacement(token, signal) {
     while (this.#token === token) {
-      await pause(Math.max(this.#renewAt - performance.now(), 0), signal);
+      await this.#awaitRenewalTime(signal);
       if (this.#token !== token || performance.now() < this.#renewAt) continue;
 
       try {
@@ -64,10 +78,29 @@ export class EndUserTokens {
     }
   }
 
+  /** Also resolves after any renewal. @param {AbortSignal} signal */
+  async #awaitRenewalTime(signal) {
+    signal.throwIfAborted();
+    const woken = new AbortController();
+    const wake = () => woken.abort();
+    this.#waiting.add(wake);
+    signal.addEventListener('abort', wake, { signal: woken.signal });
+
+    await pause(Math.max(this.#renewAt - performance.now(), 0), woken.signal).then(wake, wake);
+    this.#waiting.delete(wake);
+    signal.throwIfAborted();
+  }
+
   #renew() {
-    this.#renewal ??= this.#request().finally(() => {
-      this.#renewal = undefined;
-    });
+    this.#renewal ??= this.#request()
+      .catch((error) => {
+        if (error instanceof LoggedOut) this.#token = undefined;
+        throw error;
+      })
+      .finally(() => {
+        this.#renewal = undefined;
+        for (const wake of this.#waiting) wake();
+      });
     return this.#renewal;
   }
 

@@ -6,7 +6,7 @@
 import { BrokerBook } from './brokers.js';
 import { Cooldown } from './cooldown.js';
 import { Bearer } from './credentials.js';
-import { MalformedAnswer, OutcomeUnknown, Unavailable, detailText, refusal } from './errors.js';
+import { LoggedOut, MalformedAnswer, OutcomeUnknown, Unavailable, detailText, refusal } from './errors.js';
 import { unsupported } from './features.js';
 import { CLUSTER_HEADER, Identity } from './identity.js';
 import { JSON_FORM } from './json.js';
@@ -65,6 +65,8 @@ import { EndUserTokens } from './tokens.js';
  */
 
 const FOREIGN_TEXT_MAX = 200;
+/** A longer token for an end user goes into the body, because proxies limit the size of headers. */
+const HEADER_TOKEN_MAX = 4_096;
 /** Causes of a failed fetch that leave no doubt: the connection was never made. Browsers tell no cause, so there all is doubt. */
 const NOT_SENT = ['ECONNREFUSED', 'ENOTFOUND', 'EAI_AGAIN', 'EHOSTUNREACH', 'ENETUNREACH', 'UND_ERR_CONNECT_TIMEOUT'];
 /** Nor was it where a certificate is not accepted, or where the server speaks no TLS or only an old one. */
@@ -310,14 +312,18 @@ export class Transport {
       token = await tokens.get(request.signal);
     } catch (error) {
       request.signal?.throwIfAborted();
+      if (error instanceof LoggedOut) throw error;
 
       const what = `the endUserToken callback failed: ${error}`;
       if (this.cooldown.isDue(['endUserToken'])) this.settings.log(`pubsub: ${what}`);
       return { verdict: 'slow', what };
     }
 
-    const headers = { ...request.headers, authorization: `Bearer ${token}` };
-    const result = await this.#exchange(broker, { ...request, headers }, body, requestId);
+    const isInBody = token.length > HEADER_TOKEN_MAX && request.method === 'GET';
+    const sent = isInBody
+      ? { ...request, method: 'POST', headers: { ...request.headers, 'content-type': 'application/vnd.pubsub.token' } }
+      : { ...request, headers: { ...request.headers, authorization: `Bearer ${token}` } };
+    const result = await this.#exchange(broker, sent, isInBody ? token : body, requestId);
     if (!('verdict' in result)) return { text: result.text, response: result.response, token };
 
     if (result.problem?.status === 401) tokens.reject(token);
@@ -398,7 +404,7 @@ export class Transport {
     const timer = setTimeout(() => abort.abort(), request.patienceMs ?? this.settings.answerTimeoutMs);
     /** @type {Record<string, string>} */
     const headers = { 'x-request-id': requestId, ...this.#bearer.headers(broker), ...this.#identity.headers(broker), ...request.headers };
-    if (body !== undefined) headers['content-type'] = 'application/json';
+    if (body !== undefined) headers['content-type'] ??= 'application/json';
     try {
       const url = `${broker}${request.path}${queryOf(request.query)}`;
       // A browser must not answer from its cache.
