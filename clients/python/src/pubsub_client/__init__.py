@@ -12,6 +12,7 @@ from .consumer import AsyncConsumer, Consumer
 from .delayed import DelayedRecord
 from .errors import *  # noqa: F403
 from .errors import __all__ as _errors
+from .history import History
 from .producer import AsyncProducer, PartiallyPublished, PartlyPublished, Producer
 from .queues import DeadLetterRecord, JobDetail, OpenJob
 from .records import Delivery, NewRecord, Record, TakenRecord, partition_of_key
@@ -37,6 +38,7 @@ __all__ = [
     "DelayedRecord",
     "Delivery",
     "EndUserToken",
+    "History",
     "JobDetail",
     "NewRecord",
     "OpenJob",

@@ -13,6 +13,7 @@ from .admin import Admin, AsyncAdmin
 from .brokers import BrokerBook, broker_list
 from .connections import AsyncConnections, Connections
 from .consumer import AsyncConsumer, Consumer, consumer_core
+from .history import History, read_history
 from .options import ConsumerSettings, Start, Stop, StreamSettings, WorkSettings
 from .producer import AsyncProducer, Producer, ProducerCore, ProducerSettings
 from .records import Record, TakenRecord
@@ -124,9 +125,10 @@ class Client:
         key: Optional[Texts] = None,
         key_prefix: Optional[Texts] = None,
         filter: Optional[Texts] = None,
+        last: Optional[int] = None,
     ) -> Stream:
         """Return a stream of server-sent events; `StreamSettings` explains the settings. It opens with the first record."""
-        settings = StreamSettings(group, consumer, start, commit, last_event_id, filter_query(key, key_prefix, filter))
+        settings = StreamSettings(group, consumer, start, commit, last_event_id, filter_query(key, key_prefix, filter), last)
         return Stream(self._transport.fork(), self._http, topic, settings)
 
     @checks.named_options
@@ -203,6 +205,20 @@ class Client:
     def get(self, topic: str, key: Union[str, bytes]) -> Optional[Record]:
         """Return the newest record of a key in a compacted topic, or None if the key is missing or was deleted."""
         return run(lookup.get(self._transport, topic, key), self._http)
+
+    @checks.named_options
+    def history(
+        self,
+        topic: str,
+        *,
+        last: int = 20,
+        before: Optional[str] = None,
+        key: Optional[Texts] = None,
+        key_prefix: Optional[Texts] = None,
+        filter: Optional[Texts] = None,
+    ) -> History:
+        """Return the last records that match a filter. It is fast for whole keys in a topic with `index_keys`."""
+        return run(read_history(self._transport, topic, last, before, filter_query(key, key_prefix, filter)), self._http)
 
     @checks.named_options
     def end_user_token(
@@ -310,9 +326,10 @@ class AsyncClient:
         key: Optional[Texts] = None,
         key_prefix: Optional[Texts] = None,
         filter: Optional[Texts] = None,
+        last: Optional[int] = None,
     ) -> AsyncStream:
         """As `Client.stream`."""
-        settings = StreamSettings(group, consumer, start, commit, last_event_id, filter_query(key, key_prefix, filter))
+        settings = StreamSettings(group, consumer, start, commit, last_event_id, filter_query(key, key_prefix, filter), last)
         return AsyncStream(self._transport.fork(), self._http, topic, settings)
 
     @checks.named_options
@@ -376,6 +393,20 @@ class AsyncClient:
     async def get(self, topic: str, key: Union[str, bytes]) -> Optional[Record]:
         """As `Client.get`."""
         return await run_async(lookup.get(self._transport, topic, key), self._http)
+
+    @checks.named_options
+    async def history(
+        self,
+        topic: str,
+        *,
+        last: int = 20,
+        before: Optional[str] = None,
+        key: Optional[Texts] = None,
+        key_prefix: Optional[Texts] = None,
+        filter: Optional[Texts] = None,
+    ) -> History:
+        """As `Client.history`."""
+        return await run_async(read_history(self._transport, topic, last, before, filter_query(key, key_prefix, filter)), self._http)
 
     @checks.named_options
     async def end_user_token(

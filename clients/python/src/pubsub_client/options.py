@@ -95,6 +95,8 @@ class StreamSettings:
     last_event_id: Optional[str] = None
     #: The options `key`, `key_prefix` and `filter`. A record needs one of the keys or prefixes, and must meet all conditions.
     filter: Mapping[str, list[str]] = field(default_factory=dict)
+    #: Instead of `start`: begins with this many of the newest matching records, up to 1,000.
+    last: Optional[int] = None
 
     def __post_init__(self) -> None:
         _check_filter(self)

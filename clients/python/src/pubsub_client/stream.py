@@ -14,6 +14,7 @@ import httpx
 from . import cooldown
 from .errors import UNNAMED, MemberFenced, PubsubError, Refused, TakenOver, TopicNotFound
 from .events import EventParser, Message
+from .ids import listed_id
 from .member import ErrorWatch, Member, log_start
 from .options import StreamSettings, start_for_brokers
 from .records import Record, is_superseded, place_of, selected_record
@@ -42,7 +43,7 @@ _V = TypeVar("_V")
 
 @dataclass(frozen=True)
 class StreamEvent:
-    """What a stream tells: `kind` is `record`, `control`, `rebalance`, `warning` or what newer brokers send."""
+    """What a stream tells: `kind` is `record`, `control`, `rebalance`, `gap`, `warning` or what newer brokers send."""
 
     kind: str
     data: Mapping[str, Any]
@@ -72,6 +73,8 @@ class StreamCore:
         self._wait = _REOPEN
         self._first = True
         self._start = start_for_brokers(settings.start)
+        #: Whether the caller sees only records, so that other events can be short.
+        self._is_minimal = False
         #: Whether the caller is to be told where its group goes on instead of at the start.
         self._start_untold = settings.group is not None and self._start is not None and not settings.last_event_id
         #: The last record that was handed out and is not committed, by partition.
@@ -82,6 +85,11 @@ class StreamCore:
         self._committed_at = time.monotonic()
         #: Partitions that a commit was refused of: what is not committed there is read again.
         self._fenced: set[_Partition] = set()
+
+    def begin(self, records_only: bool) -> None:
+        """Prepare a loop over the stream."""
+        self._is_minimal = records_only and self._member.name is None
+        self.finish()
 
     def open(self) -> Steps[None]:
         """Open the stream at whichever broker serves it."""
@@ -106,12 +114,13 @@ class StreamCore:
         query: dict[str, object] = {
             # For partitions that the last event does not name yet.
             "from": self._start,
+            "last": self.settings.last,
             # The broker's `auto` would commit what it has sent, although the caller may never get to it.
             "commit": "manual" if self._member.name is not None else None,
             **self.settings.filter,
             **self._member.fields(self._last_epoch()),
         }
-        headers = {"accept": _MEDIA_TYPE, "cache-control": "no-store"}
+        headers = {"accept": f"{_MEDIA_TYPE}; format=minimal" if self._is_minimal else _MEDIA_TYPE, "cache-control": "no-store"}
         if self.last_event_id is not None:
             headers["last-event-id"] = self.last_event_id
 
@@ -160,12 +169,16 @@ class StreamCore:
             self._rebalanced(topic, data)
         if kind == "warning" and cooldown.is_due(data["message"]):
             _LOG.warning("%s", data["message"])
+        if kind == "gap" and cooldown.is_due(f"{topic} {data['reason']}"):
+            _LOG.warning("the stream of %s may have missed records (%s)", topic or self.topic, data["reason"])
         if kind != "record":
             return StreamEvent(kind, data, message.id)
 
         if self._is_selector:
             self._note_topic_id(topic, data["topic_id"])
         record = selected_record(data, data["topic_id"]) if self._is_selector else Record.of(topic, data)
+        if self._is_minimal and message.id is None and self.last_event_id:
+            self.last_event_id += f"~{record.partition}:{record.offset}"
         if self._member.name is not None:
             self._handed[topic, record.partition] = record.offset
         self.errors.reset()
@@ -343,7 +356,7 @@ class Stream:
     @property
     def last_event_id(self) -> Optional[str]:
         """Where the stream stands: what `last_event_id` takes another one from there, at any broker."""
-        return self._core.last_event_id
+        return listed_id(self._core.last_event_id)
 
     @property
     def broker(self) -> str:
@@ -351,13 +364,16 @@ class Stream:
         return self._core.broker
 
     def __iter__(self) -> Iterator[Record]:
-        for event in self.events():
+        for event in self._events(records_only=True):
             if event.record is not None:
                 yield event.record
 
     def events(self) -> Iterator[StreamEvent]:
         """Return everything that the stream tells, records included."""
-        self._core.finish()
+        return self._events(records_only=False)
+
+    def _events(self, records_only: bool) -> Iterator[StreamEvent]:
+        self._core.begin(records_only)
         while True:
             if self._response is None:
                 self._open()
@@ -430,7 +446,7 @@ class Stream:
                 one.method, one.url, params=one.query, headers=one.headers, content=one.body, timeout=timeout
             )
             response = self._http.send(request, stream=True)
-            if response.status_code == 200 and one.headers.get("accept") == _MEDIA_TYPE:
+            if response.status_code == 200 and one.headers.get("accept", "").startswith(_MEDIA_TYPE):
                 self._drop()
                 self._response = response
                 return Answer(200, response.headers, b"")
@@ -456,7 +472,7 @@ class AsyncStream:
     @property
     def last_event_id(self) -> Optional[str]:
         """As `Stream.last_event_id`."""
-        return self._core.last_event_id
+        return listed_id(self._core.last_event_id)
 
     @property
     def broker(self) -> str:
@@ -464,13 +480,16 @@ class AsyncStream:
         return self._core.broker
 
     async def __aiter__(self) -> AsyncIterator[Record]:
-        async for event in self.events():
+        async for event in self._events(records_only=True):
             if event.record is not None:
                 yield event.record
 
-    async def events(self) -> AsyncIterator[StreamEvent]:
+    def events(self) -> AsyncIterator[StreamEvent]:
         """As `Stream.events`."""
-        self._core.finish()
+        return self._events(records_only=False)
+
+    async def _events(self, records_only: bool) -> AsyncIterator[StreamEvent]:
+        self._core.begin(records_only)
         while True:
             if self._response is None:
                 await self._open()
@@ -540,7 +559,7 @@ class AsyncStream:
                 one.method, one.url, params=one.query, headers=one.headers, content=one.body, timeout=timeout
             )
             response = await self._http.send(request, stream=True)
-            if response.status_code == 200 and one.headers.get("accept") == _MEDIA_TYPE:
+            if response.status_code == 200 and one.headers.get("accept", "").startswith(_MEDIA_TYPE):
                 await self._drop()
                 self._response = response
                 return Answer(200, response.headers, b"")
