@@ -10,6 +10,7 @@ use crate::exit::EXIT_CODES;
 use crate::get::GetArgs;
 use crate::grant::GrantCommand;
 use crate::group::GroupCommand;
+use crate::history::HistoryArgs;
 use crate::inspect::InspectArgs;
 use crate::local::LocalArgs;
 use crate::mirror::MirrorCommand;
@@ -96,6 +97,9 @@ pub(crate) enum Command {
     /// Print the newest record of a key in a compacted topic
     #[command(after_help = crate::get::EXAMPLES)]
     Get(GetArgs),
+    /// Print the last records of some keys
+    #[command(after_help = crate::history::EXAMPLES)]
+    History(HistoryArgs),
     /// Run a command or send an HTTP request for each record, and retry the records that fail
     #[command(after_help = crate::work::EXAMPLES, override_usage = crate::work::USAGE)]
     Work(WorkArgs),
@@ -289,6 +293,7 @@ mod tests {
             crate::publish::EXAMPLES,
             crate::subscribe::EXAMPLES,
             crate::get::EXAMPLES,
+            crate::history::EXAMPLES,
             BENCH_EXAMPLES,
             CHECK_EXAMPLES,
             crate::backup::EXAMPLES,

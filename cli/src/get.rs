@@ -2,11 +2,10 @@
 
 use crate::connection::Connection;
 use crate::exit::Failure;
-use crate::subscribe::format::{Format, Printer};
+use crate::subscribe::format::{Format, print_all};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD_NO_PAD;
 use clap::Args;
-use std::io::{ErrorKind, Write};
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -64,14 +63,5 @@ pub(crate) async fn run(args: GetArgs) -> Result<(), Failure> {
             "topic {topic} has no record with this key, or the key was deleted"
         )));
     };
-    let mut out = std::io::stdout().lock();
-    match Printer::new(args.format)
-        .print(&mut out, &record, None, None)
-        .and_then(|()| out.flush())
-    {
-        Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            Err(Failure::local(format!("can't print: {error}")))
-        }
-        _ => Ok(()),
-    }
+    print_all(args.format, &[record])
 }

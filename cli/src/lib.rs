@@ -11,6 +11,7 @@ mod exit;
 mod get;
 mod grant;
 mod group;
+mod history;
 mod inspect;
 mod local;
 mod mirror;
@@ -83,6 +84,7 @@ async fn command_of(command: Command) -> Result<(), Failure> {
         Command::Delayed(command) => delayed::run(command).await,
         Command::Subscribe(args) => subscribe::run(args).await,
         Command::Get(args) => get::run(args).await,
+        Command::History(args) => history::run(args).await,
         Command::Work(args) => work::run(args).await,
         Command::Group(command) => group::run(command).await,
         Command::Transaction(command) => transaction::run(command).await,

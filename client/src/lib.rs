@@ -37,6 +37,7 @@ mod deprecated;
 pub mod events;
 mod filtering;
 mod grants;
+mod history;
 mod jobs;
 pub mod leave;
 pub mod log;

@@ -1,5 +1,6 @@
 //! The output formats for records.
 
+use crate::exit::Failure;
 use crate::output::escaped;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -222,6 +223,21 @@ pub(crate) fn one_line(json: &str) -> Cow<'_, str> {
         .collect::<String>()
         .replace('\t', " ");
     Cow::Owned(escaped(&laid_out).into_owned())
+}
+
+/// Prints records to standard output. It is no error if the reader closes the pipe.
+pub(crate) fn print_all(format: Option<Format>, records: &[ReadRecord]) -> Result<(), Failure> {
+    let mut out = std::io::stdout().lock();
+    let mut printer = Printer::new(format);
+    let printed = records
+        .iter()
+        .try_for_each(|record| printer.print(&mut out, record, None, None));
+    match printed.and_then(|()| out.flush()) {
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+            Err(Failure::local(format!("can't print: {error}")))
+        }
+        _ => Ok(()),
+    }
 }
 
 #[cfg(test)]
