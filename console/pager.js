@@ -11,12 +11,14 @@ import { table } from './table.js';
 const [PAGE, REQUESTS] = [20, 20];
 
 /** @param {Paged} list @param {string} after @param {AbortSignal} signal */
-async function load({ path, member, row }, after, signal) {
+async function load({ path, member, row, isBackward }, after, signal) {
+  const [size, start, next] = isBackward ? ['last', 'before', 'before'] : ['limit', 'after', 'next'];
   for (let requests = 1; ; requests += 1) {
-    const response = await look(`${path()}&limit=${PAGE}${after && `&after=${encodeURIComponent(after)}`}`, signal, undefined, SLOW_MS);
+    const response = await look(`${path()}&${size}=${PAGE}${after && `&${start}=${encodeURIComponent(after)}`}`, signal, undefined, SLOW_MS);
     const page = members(await response.text());
     const rows = elements(page[member]).map((text) => row(JSON.parse(text), text));
-    after = JSON.parse(page.next ?? '""');
+    if (isBackward) rows.reverse();
+    after = JSON.parse(page[next] ?? '""');
     if (rows.length || !after || requests === REQUESTS) return { rows, next: after, count: Number(page.count) };
   }
 }

@@ -6,6 +6,7 @@ import { empty, h, put, say, title } from './dom.js';
 import { showWarnings } from './form.js';
 import { counted } from './format.js';
 import { groupsOf } from './groups.js';
+import { keyHistory } from './history.js';
 import { lookup } from './lookup.js';
 import { describeMode, mirrorProblem, whyReadOnly } from './mirror.js';
 import { publisher } from './publish.js';
@@ -37,13 +38,13 @@ export function topic(main, signal, [name, tab = '']) {
     showWarnings(warnings, [mirrorProblem(seen.mirror)].filter(Boolean));
     if (!show) {
       const may = await permitted({ topic: name }, signal);
-      const offered = Object.entries({ '': may.read || may.publish, search: may.read, delayed: may.read, keys: may.read && seen.config.compact, partitions: true, groups: true, settings: true }).flatMap(([to, is]) => (is ? to : []));
+      const offered = Object.entries({ '': may.read || may.publish, search: may.read, delayed: may.read, keys: may.read && (seen.config.compact || seen.config.index_keys), partitions: true, groups: true, settings: true }).flatMap(([to, is]) => (is ? to : []));
       const chosen = offered.includes(tab) ? tab : offered[0];
       put(tabs, ...offered.map((to) => h('a', { href: `#/topics/${name}/${to}`, 'aria-current': to === chosen && 'page' }, to || 'records')));
       show = chosen === 'partitions' ? partitions(body) : () => {};
       if (chosen === 'search') put(body, search(seen, signal));
       if (chosen === 'delayed') put(body, delayed(seen, signal, may));
-      if (chosen === 'keys') put(body, lookup(seen, signal));
+      if (chosen === 'keys') put(body, seen.config.compact ? lookup(seen, signal) : keyHistory(seen, signal));
       if (chosen === 'groups') groupsOf(body, signal, name);
       if (chosen === 'settings') put(body, settings(seen, may.manage));
       const records = () => (may.read ? tail(seen, signal, may.publish && !whyReadOnly(seen.mirror)) : empty('You may publish to this topic, but not read it.'));

@@ -59,6 +59,8 @@ type Listed = {
 type Paged = {
   caption: string;
   columns: string[];
+  /** Whether the pages are those of a history, which lead from the newest record back. */
+  isBackward?: boolean;
   /** Returns the path with its query. */
   path: () => string;
   /** The response's field that holds the entries. */

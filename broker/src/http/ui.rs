@@ -34,6 +34,7 @@ const FILES: &[(&str, &[u8])] = files![
     "format.js",
     "group.js",
     "groups.js",
+    "history.js",
     "icon.svg",
     "index.html",
     "job.js",
