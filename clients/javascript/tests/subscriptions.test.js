@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
 import { after, before, test } from 'node:test';
-import { Client, TakenOver } from 'pubsub-client';
+import { Client, LoggedOut, TakenOver } from 'pubsub-client';
 import { Cluster, eventually } from './cluster.js';
 
 const options = { timeout: 60_000 };
@@ -189,6 +189,64 @@ test('a filtered stream passes over brokers that reject or ignore its filter', o
 
   assert.deepEqual(await read(mocked('rejects:1,ignores:1,new:1', respond).stream('t', { key: 'k' }), 1), ['t 5']);
   await assert.rejects(read(mocked('rejects:1,ignores:1', respond).stream('t', { key: 'k' }), 1), { code: 'UNSUPPORTED' });
+});
+
+test('a history pages back, and a stream continues it exactly across loops', options, async () => {
+  const topic = unique();
+  await client.admin.createTopic(topic, { partitions: 4, rf: 3, index_keys: true });
+  const producer = client.producer(topic);
+  const send = (first, length) => Promise.all(Array.from({ length }, (_, index) => producer.publish(first + index, { key: 'ann' })));
+  await send(0, 5);
+
+  const page = await client.history(topic, { key: 'ann', last: 3 });
+  const older = await client.history(topic, { key: 'ann', before: page.before });
+  assert.deepEqual([...older.records, ...page.records].map(({ value }) => value), [0, 1, 2, 3, 4]);
+  assert.equal(older.before, undefined);
+
+  await send(5, 120);
+  const stream = client.stream(topic, { lastEventId: page.lastEventId });
+  let next = 5;
+  for (const end of [7, 70, 125]) {
+    for await (const { value } of stream) {
+      assert.equal(value, next);
+      next += 1;
+      if (next === end) break;
+    }
+  }
+  assert.deepEqual(stream.lastEventId.match(/(?<=:)-?\d+/g).sort(), ['-1', '-1', '-1', '124']);
+  await stream.close();
+});
+
+test('a user in 500 rooms joins another, and is logged out', options, async () => {
+  const topic = unique();
+  await create(topic, 'ann');
+  let keys = ['ann', ...Array.from({ length: 500 }, () => `room/${randomUUID()}`)];
+  const endUserToken = async () => {
+    if (!keys) throw new LoggedOut();
+    return client.admin.createToken(topic, { subject: 'ann', keys });
+  };
+  const page = new Client(cluster.urls, { endUserToken, log });
+  const states = [];
+  const records = page.stream(topic, { last: 1, onState: (state) => states.push(state) })[Symbol.asyncIterator]();
+  assert.equal((await records.next()).value.key, 'ann');
+
+  keys.push('room/new');
+  await page.renewToken();
+  await publish(topic, 'room/other', 'room/new');
+  assert.equal((await records.next()).value.key, 'room/new');
+
+  keys = undefined;
+  await assert.rejects(page.renewToken(), LoggedOut);
+  await assert.rejects(records.next(), LoggedOut);
+  assert.deepEqual([states[0], states.at(-1)], ['open', 'closed']);
+});
+
+test('a stream reports a gap before its next record', options, async () => {
+  const topic = unique();
+  await create(topic, 'one');
+  const gaps = [];
+  await read(client.stream(topic, { lastEventId: '0:5@abc.1', onGap: (gap) => gaps.push(gap) }), 1);
+  assert.deepEqual(gaps, [{ topic, reason: 'replaced' }]);
 });
 
 test('readers of a selector continue at another broker, and read a later topic from its start', options, async () => {

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
+import re
 import threading
 import uuid
 
@@ -267,3 +268,27 @@ def test_a_filtered_stream_passes_over_brokers_that_reject_or_ignore_its_filter(
 def test_a_mistake_is_rejected_before_any_request(call, message):
     with pytest.raises((TypeError, ValueError), match=message):
         call(mocked(lambda request: pytest.fail(f"sent {request}")))
+
+
+def test_a_history_pages_back_and_a_stream_continues_it_exactly_across_loops(client, name):
+    client.admin.create_topic(name, partitions=4, rf=3, index_keys=True)
+    producer = client.producer(name)
+    producer.publish_many([NewRecord(number, key="ann") for number in range(1005)])
+
+    page = client.history(name, key="ann", last=1003)
+    older = client.history(name, key="ann", before=page.before)
+    assert [record.value for record in older.records + page.records] == list(range(1005))
+    assert older.before is None
+
+    producer.publish_many([NewRecord(number, key="ann") for number in range(120)])
+    with client.stream(name, last_event_id=page.last_event_id) as stream:
+        values = [record.value for count in (2, 63, 55) for record in itertools.islice(stream, count)]
+    assert values == list(range(120))
+    assert sorted(re.findall(r":(-?\d+)", stream.last_event_id)) == ["-1", "-1", "-1", "1124"]
+
+
+def test_a_stream_logs_a_gap(client, name, caplog):
+    create(client, name, "one", "two")
+    with client.stream(name, last=1, last_event_id="0:5@abc.1") as stream:
+        assert next(iter(stream)).value == "two"
+    assert "may have missed records (replaced)" in caplog.text

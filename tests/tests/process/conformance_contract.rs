@@ -614,6 +614,11 @@ impl World {
                 &format!("/topics/{topic}/records?partition=1"),
             ),
             case(
+                "GET /topics/{topic}/records",
+                "CONFLICT",
+                &format!("/topics/{topic}/records?last=1&before=0:5@abc.1"),
+            ),
+            case(
                 "GET /topics/{topic}/stream",
                 "CONSUMER_REQUIRED",
                 &format!("/topics/{topic}/stream?group_id=g"),

@@ -1,5 +1,10 @@
 //! Streams that take their records from a shared tail (F1), and the limits on streams.
 
+mod gaps;
+mod history;
+mod sharing;
+mod wire;
+
 use anyhow::{Context, ensure};
 use pubsub_tests::cluster::await_condition::{eventually, scaled};
 use pubsub_tests::cluster::shared::{Exclusive, Shared, alone};
@@ -83,6 +88,11 @@ impl Fixture {
     async fn publish(&self, records: Vec<Value>) {
         let content = Content::json(json!({"records": records}).to_string());
         self.topic.post(1, "", content).await.unwrap().expect(200);
+    }
+
+    async fn read(&self, query: &str) -> Value {
+        let url = self.topic.url(1, &format!("records?{query}"));
+        self.http.get(&url).await.unwrap().expect(200)
     }
 
     /// Sends a request to a route below `/admin/topics/{name}`.

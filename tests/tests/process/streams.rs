@@ -476,7 +476,7 @@ async fn after_a_reset_a_stream_goes_on_there_whatever_it_had_last() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_last_event_that_is_not_there_is_waited_for_and_not_committed() {
+async fn a_last_event_that_is_not_there_is_not_committed() {
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, 1, "beyond", "rf=3").await;
     publish(&topic, 1, 1, 3, "a").await;

@@ -4,6 +4,7 @@ use super::{CLUSTER, administrator, ask, ask_at, create, granted, root_json, sec
 use pubsub_client::ticket;
 use pubsub_core::access::Subject;
 use pubsub_core::wire::client::BATCH_MEDIA_TYPE;
+use pubsub_core::wire::tokens::TOKEN_MEDIA_TYPE;
 use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::shared::alone;
 use pubsub_tests::cluster::{Cluster, SECRET, Settings};
@@ -150,7 +151,7 @@ async fn an_invalid_request_for_a_token_names_its_field() {
         ("keys", json!({"subject": "ann", "keys": [""]})),
         (
             "keys",
-            json!({"subject": "ann", "keys": ["k".repeat(4_096)]}),
+            json!({"subject": "ann", "keys": ["k".repeat(320 << 10)]}),
         ),
         (
             "key_prefixes",
@@ -309,4 +310,53 @@ async fn a_page_is_restricted_without_authentication_too_and_can_read_why() {
             assert_eq!(answer.header("access-control-allow-origin"), PAGE);
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_long_token_in_a_body_reads_its_keys_and_changes_nothing() {
+    let cluster = CLUSTER.get().await;
+    inbox(&cluster, "inbox.rooms").await;
+    let root = administrator();
+    let compact = json!({"compact": true});
+    ask_at(
+        &cluster,
+        1,
+        Some(&root),
+        "PATCH /admin/topics/inbox.rooms",
+        Some(&compact),
+    )
+    .await
+    .expect(200);
+
+    let mut keys = Vec::from_iter((1..5_000).map(|room| format!("room/{room:036}")));
+    keys.push("ann".to_owned());
+    let token = issue(
+        &cluster,
+        Some(&root),
+        "inbox.rooms",
+        &json!({"subject": "ann", "keys": keys}),
+    )
+    .await;
+    let post = async |token: &str, path: &str| {
+        let url = format!("{}/topics/inbox.rooms/{path}", cluster.url(1));
+        Http::new()
+            .send("POST", &url, Content::of(TOKEN_MEDIA_TYPE, token))
+            .await
+            .unwrap()
+    };
+
+    assert_eq!(values(post(&token, "records?last=20").await), ["ann"]);
+    assert_eq!(post(&token, "keys/ann").await.expect(200)["value"], "ann");
+    for path in [
+        "keys/anna",
+        "keys/missing",
+        "records?last=1&key=bob",
+        "publish",
+    ] {
+        post(&token, path).await.expect_problem(403, "FORBIDDEN");
+    }
+    post(&root, "publish").await.expect(405);
+    post(&token[..100_000], "records")
+        .await
+        .expect_problem(401, "UNAUTHENTICATED");
 }

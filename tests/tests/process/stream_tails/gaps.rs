@@ -1,0 +1,170 @@
+//! A stream that may have missed records says so (F3).
+
+use super::*;
+
+/// Checks that a gap comes before any record. Returns the client's id at that moment.
+async fn expect_gap(stream: &mut EventStream, reason: &str) -> String {
+    loop {
+        let event = stream.next(scaled(TIMEOUT)).await.unwrap().unwrap();
+        if event.kind != "control" {
+            assert_eq!(
+                (&*event.kind, &event.data["reason"]),
+                ("gap", &json!(reason))
+            );
+            return event.id;
+        }
+    }
+}
+
+async fn id_at_end(it: &Fixture) -> String {
+    it.read("last=1").await["last_event_id"]
+        .as_str()
+        .unwrap()
+        .to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_purge_is_a_gap_only_for_a_stream_that_had_not_passed_it() {
+    for has_tail in [false, true] {
+        let it = Fixture::new(1).await;
+        let _other = if has_tail {
+            Some(it.open_at_tail("").await)
+        } else {
+            None
+        };
+        it.publish(vec![json!({"key": "ann", "value": 1}); 10])
+            .await;
+        it.administer(
+            "POST",
+            "/purge",
+            json!({"partition": 0, "before_offset": 6}),
+        )
+        .await;
+
+        for query in ["", "key=ann", "consumer_id=c"] {
+            let mut stream = it.open(query, "0:4").await;
+            assert!(expect_gap(&mut stream, "deleted").await.starts_with("0:4@"));
+            expect_offsets(&mut stream, 6..10).await;
+        }
+        for id in ["", "0:5"] {
+            let first = it.open("", id).await.next(scaled(TIMEOUT)).await;
+            assert_ne!(first.unwrap().unwrap().kind, "gap");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_id_past_the_end_is_a_gap_and_skips_no_new_record() {
+    let it = Fixture::new(1).await;
+    let _other = it.open_at_tail("").await;
+    it.topic.publish(1, "old").await;
+
+    let mut stream = it.open("", "0:41").await;
+    expect_gap(&mut stream, "truncated").await;
+    it.topic.publish(1, "new").await;
+    expect_offsets(&mut stream, [1]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_id_of_another_topic_is_a_gap() {
+    let foreign = id_at_end(&Fixture::new(1).await).await;
+    let it = Fixture::new(1).await;
+    it.publish(vec![json!({"value": 1}); 5]).await;
+
+    for (query, first) in [("from=latest", 0), ("last=2", 3)] {
+        let mut stream = it.open(query, &foreign).await;
+        assert_eq!(expect_gap(&mut stream, "replaced").await, foreign);
+        expect_offsets(&mut stream, first..5).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_expired_tombstone_is_a_gap() {
+    let it = Fixture::new(1).await;
+    it.publish(vec![json!({"key": "ann", "value": 1})]).await;
+    let id = id_at_end(&it).await;
+    delete_and_expire(&it).await;
+    expect_gap(&mut it.open("", &id).await, "compacted").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn control_events_count_what_waits_for_a_transaction() {
+    let it = Fixture::new(1).await;
+    let name = &it.topic.name;
+    let mut stream = it.open_at_tail("").await;
+    let producer = Transactor::init(it.cluster.place(1).kafka, name, Version::One);
+    let mut producer = producer.await.unwrap();
+    producer
+        .produce(name, 0, &[Record::of("open")])
+        .await
+        .unwrap();
+    it.topic.publish(1, "plain").await;
+
+    eventually("the stream reports it", TIMEOUT, async || {
+        let control = stream.next_of("control", TIMEOUT).await?.data;
+        ensure!(control["held_back"] == 2, "{control}");
+        Ok(())
+    })
+    .await;
+    producer.abort().await.unwrap();
+}
+
+/// Deletes the key `ann`, and waits until its tombstone is gone.
+async fn delete_and_expire(it: &Fixture) {
+    let tombstone = Record {
+        key: Some("ann".into()),
+        value: None,
+        ..Record::of("")
+    };
+    it.produce(0, &[tombstone]).await;
+    it.publish(vec![json!({"key": "bob", "value": 1})]).await;
+
+    let settings = json!({"compact": true, "kafka_settings": {"delete.retention.ms": "1"}});
+    it.administer("PATCH", "", settings).await;
+    eventually("the tombstone expires", 3 * TIMEOUT, async || {
+        ensure!(it.read("key=ann").await["records"] == json!([]));
+        Ok(())
+    })
+    .await;
+}
+
+/// Publishes more to partition 0 than a tail and a connection hold.
+async fn stall_streams(it: &Fixture) {
+    for key in 0..50 {
+        let key = Some(key.to_string().into());
+        it.produce(
+            0,
+            &[Record {
+                key,
+                ..Record::of("x".repeat(900_000))
+            }],
+        )
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stalled_stream_learns_of_an_expired_tombstone() {
+    let it = Fixture::new(1).await;
+    it.publish(vec![json!({"key": "ann", "value": 1})]).await;
+    let mut stream = it.open_at_tail("").await;
+    stall_streams(&it).await;
+    delete_and_expire(&it).await;
+
+    let gap = stream.next_of("gap", scaled(TIMEOUT)).await.unwrap();
+    assert_eq!(gap.data["reason"], "compacted");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stalled_stream_learns_of_a_purge_in_a_partition_that_it_never_read() {
+    let it = Fixture::new(2).await;
+    let _first = it.open_at_tail("key=other").await;
+    let mut stream = it.open_at_tail("from=earliest").await;
+    stall_streams(&it).await;
+    it.produce(1, &[Record::of("1")]).await;
+    it.administer("POST", "/purge", json!({"partition": 1}))
+        .await;
+
+    let gap = stream.next_of("gap", scaled(TIMEOUT)).await.unwrap();
+    assert_eq!(gap.data["reason"], "deleted");
+}
