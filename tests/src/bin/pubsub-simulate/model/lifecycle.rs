@@ -41,6 +41,7 @@ impl Run {
             let config = &found["config"];
             found["partition_count"] == partitions.len()
                 && config["compact"] == *compact
+                && (config["index_keys"] == true) == self.topics[topic].index_keys
                 && config["retention_ms"].is_null()
                 && (config["partitioner"] == "murmur2") == *murmur2
                 // Do not compare `max_record_bytes` for a dead-letter topic, because brokers set
@@ -100,6 +101,11 @@ impl Run {
         self.await_metadata(topic).await?;
         self.alter(topic, json!({"dedup_window_ms": HOUR_MS}))
             .await?;
+        // With the other counts, searches must scan, and the feature level can stay low.
+        self.topics[topic].index_keys = partitions.is_multiple_of(2);
+        if self.topics[topic].index_keys {
+            self.alter(topic, json!({"index_keys": true})).await?;
+        }
         if murmur2 {
             self.alter(topic, json!({"partitioner": "murmur2"})).await?;
             self.topics[topic].murmur2 = true;
@@ -217,6 +223,9 @@ impl Run {
         self.topics[topic].mark_removable();
 
         let mut settings = json!({"compact": true});
+        if std::mem::take(&mut self.topics[topic].index_keys) {
+            settings["index_keys"] = false.into();
+        }
         for (name, ms) in [
             ("delete.retention.ms", self.setup.tombstone_ms),
             ("max.compaction.lag.ms", self.setup.compaction_lag_ms),

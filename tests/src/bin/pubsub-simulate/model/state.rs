@@ -16,6 +16,7 @@ pub(super) struct Topic {
     /// The log of each partition. Empty while the topic does not exist.
     pub(super) partitions: Vec<Log>,
     pub(super) compact: bool,
+    pub(super) index_keys: bool,
     /// Whether compaction can remove a tombstone within the run.
     pub(super) expires_tombstones: bool,
     pub(super) murmur2: bool,

@@ -116,6 +116,8 @@ struct Reader {
     next: BTreeMap<(usize, usize), usize>,
     /// The poll's position or the stream's last event id.
     resume_at: String,
+    /// The log start of each partition when a stream last announced a gap in its topic.
+    excused: BTreeMap<(usize, usize), usize>,
 }
 
 impl Reader {
@@ -124,6 +126,7 @@ impl Reader {
             wanted,
             next: BTreeMap::new(),
             resume_at: String::new(),
+            excused: BTreeMap::new(),
         }
     }
 
@@ -148,6 +151,49 @@ impl Reader {
     fn expects_more(&self, run: &Run, topics: &[usize]) -> bool {
         let mut topics = topics.iter();
         topics.any(|topic| !self.required(run, *topic).is_empty())
+    }
+
+    /// Returns a stream's next record, and notes the gaps before it.
+    async fn next_record(&mut self, run: &Run, stream: &mut EventStream) -> Result<Value> {
+        let until = tokio::time::Instant::now() + scaled(TIMEOUT);
+        loop {
+            let event = stream.next(until - tokio::time::Instant::now()).await?;
+            let event = event.context("the stream ended before a record")?;
+            if event.kind == "record" {
+                return Ok(event.data);
+            }
+
+            for (topic, model) in run.topics.iter().enumerate() {
+                if event.kind == "gap" && event.data["topic"] == model.name {
+                    let logs = model.partitions.iter().enumerate();
+                    self.excused
+                        .extend(logs.map(|(partition, log)| ((topic, partition), log.start)));
+                }
+            }
+        }
+    }
+
+    /// Checks that a stream has announced the deleted records which it passes on the way to `found` (F3).
+    fn check_announced(&self, run: &Run, topic: usize, found: &Value) -> Result<()> {
+        let (partition, _) = position_of(found)?;
+        let Some(next) = self.next.get(&(topic, partition)) else {
+            return Ok(());
+        };
+        let next = self
+            .excused
+            .get(&(topic, partition))
+            .unwrap_or(&0)
+            .max(next);
+        let log = &run.topics[topic].partitions[partition];
+        let missed = (*next..log.start).find(|offset| {
+            let record = &log.records[*offset];
+            record.is_visible() && !record.removable && self.wanted.matches(record)
+        });
+        ensure!(
+            missed.is_none(),
+            "no gap announced the deleted offset {missed:?} before {found}"
+        );
+        Ok(())
     }
 
     /// Checks that a record is the next wanted one of its partition.
@@ -185,6 +231,7 @@ impl Followers {
     pub(super) fn forget(&mut self, topic: usize) {
         for reader in self.readers.iter_mut().flatten() {
             reader.next.retain(|(other, _), _| *other != topic);
+            reader.excused.retain(|(other, _), _| *other != topic);
         }
     }
 }
@@ -222,7 +269,13 @@ impl Run {
                     .await?;
             }
 
-            let path = format!("{base}/stream?from=earliest{query}");
+            let path = format!("{base}/records?last=7{query}");
+            until("the history has all records", async || {
+                self.check_history(Reader::new(wanted), &path, topic).await
+            })
+            .await?;
+
+            let path = format!("{base}/stream?from=earliest&format=compact{query}");
             self.stream(&mut Reader::new(wanted), &path, &[topic])
                 .await?;
         }
@@ -288,6 +341,22 @@ impl Run {
                 return Ok(());
             }
         }
+    }
+
+    /// Pages back to the start of a topic, which must give what a scan gives (F2).
+    async fn check_history(&self, mut reader: Reader, path: &str, topic: usize) -> Result<()> {
+        let mut pages = vec![self.caller.get(self.via, path).await?];
+        while let Some(before) = pages.last().and_then(|page| page["before"].as_str()) {
+            let path = format!("{path}&before={before}");
+            pages.push(self.caller.get(self.via, &path).await?);
+        }
+
+        for found in pages.iter().rev().flat_map(|page| items(&page["records"])) {
+            reader.receive(self, topic, found)?;
+        }
+        let missing = reader.required(self, topic);
+        ensure!(missing.is_empty(), "{path} lacks {missing:?}");
+        Ok(())
     }
 
     async fn poll_selector(
@@ -380,7 +449,7 @@ impl Run {
     ) -> Result<()> {
         let mut reconnections = 0;
         while reader.expects_more(self, topics) {
-            let event = stream.next_of("record", scaled(TIMEOUT)).await;
+            let event = reader.next_record(self, &mut stream).await;
             reader.resume_at.clone_from(&stream.last_id);
             let found = match event {
                 Err(_) if !self.was_calm && reconnections < RECONNECTIONS_MAX => {
@@ -391,13 +460,14 @@ impl Run {
                     stream = self.open_stream(reader, path).await?;
                     continue;
                 }
-                event => event?.data,
+                event => event?,
             };
 
             let topic = match topics {
                 [only] => *only,
                 _ => self.topic_among(topics, &found)?,
             };
+            reader.check_announced(self, topic, &found)?;
             reader.receive(self, topic, &found)?;
         }
         Ok(())
