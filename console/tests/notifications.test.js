@@ -1,21 +1,25 @@
 // The application in examples/notifications, whose page reads from brokers of another origin with tokens for end users.
 
 import assert from 'node:assert/strict';
-import { spawn } from 'node:child_process';
+import { execFile, spawn } from 'node:child_process';
 import { createHash, randomBytes } from 'node:crypto';
 import { once } from 'node:events';
+import { connect, createServer } from 'node:net';
+import { pipeline } from 'node:stream';
 import { after, before, test } from 'node:test';
 import { pathToFileURL } from 'node:url';
+import { promisify } from 'node:util';
 import { chromium } from 'playwright-core';
 
 const ROOT = process.env.PUBSUB_ROOT;
-const { Cluster, eventually, freePort } = await import(pathToFileURL(`${ROOT}/clients/javascript/tests/cluster.js`).href);
+const { Cluster, eventually, freePort, program } = await import(pathToFileURL(`${ROOT}/clients/javascript/tests/cluster.js`).href);
 
 const QUIET = ['--disable-gpu', '--disable-quic', '--no-first-run', '--disable-background-networking', '--disable-component-update', '--disable-sync'];
 const BACKEND_TOKEN = `pst_${randomBytes(32).toString('hex')}`;
 const TOKEN_TTL_MS = 4_000;
 const port = await freePort();
 const origin = `http://127.0.0.1:${port}`;
+const SETTINGS = { PUBSUB_AUTH: 'on', PUBSUB_CORS_ORIGINS: origin };
 
 /** @type {import('playwright-core').Browser} */
 let browser;
@@ -26,7 +30,7 @@ let backend;
 
 before(async () => {
   browser = await chromium.launch({ executablePath: process.env.CHROMIUM, args: QUIET });
-  cluster = await Cluster.start(3, { PUBSUB_AUTH: 'on', PUBSUB_CORS_ORIGINS: origin });
+  cluster = await Cluster.start(3, SETTINGS);
 
   const sha256 = createHash('sha256').update(BACKEND_TOKEN).digest('hex');
   await awaitTopic();
@@ -58,7 +62,7 @@ async function administer(method, path, body) {
 
 /** Creates the topic if it is missing, and waits until all its replicas are in sync, so that any broker may fail. */
 function awaitTopic() {
-  const topic = { name: 'notifications', partitions: 3, replication_factor: 3 };
+  const topic = { name: 'notifications', partitions: 3, replication_factor: 3, index_keys: true };
   return eventually('the topic is ready', async () => (await administer('POST', 'topics?wait=ready', topic)).ready);
 }
 
@@ -87,7 +91,7 @@ async function logIn(name) {
   });
   page.on('response', (response) => {
     const { authorization } = response.request().headers();
-    if (!response.ok() || !authorization) return;
+    if (!response.ok() || !authorization || !response.url().includes('/stream')) return;
     user.tokens.add(authorization);
     user.broker = new URL(response.url()).origin;
   });
@@ -98,31 +102,62 @@ async function logIn(name) {
   return user;
 }
 
+/** Sends a user the next notification. */
+async function notify({ name, expected }) {
+  const { session } = await (await fetch(`${origin}/login?user=ann`, { method: 'POST' })).json();
+  const text = `${expected.length} for ${name}`;
+  const response = await fetch(`${origin}/notify?${new URLSearchParams({ to: name, text })}`, { method: 'POST', headers: { 'x-session': session } });
+  assert.ok(response.ok, await response.text());
+  expected.push(`ann: ${text}`);
+}
+
+async function assertShown(...users) {
+  for (const { page, expected } of users) {
+    const items = page.locator('#inbox li');
+    for (const text of [expected[0], expected.at(-1)]) await items.getByText(text, { exact: true }).first().waitFor({ timeout: 30_000 });
+    assert.deepEqual(await items.allTextContents(), expected);
+  }
+}
+
+/** Runs `meanwhile` while a page is offline and frozen, and its token has expired. */
+async function whileAsleep(page, meanwhile) {
+  const devtools = await page.context().newCDPSession(page);
+  await page.context().setOffline(true);
+  await page.getByText('Reconnecting').waitFor();
+  await devtools.send('Page.setWebLifecycleState', { state: 'frozen' });
+  await meanwhile();
+  await devtools.send('Page.setWebLifecycleState', { state: 'active' });
+  await page.context().setOffline(false);
+  await page.getByText('Reconnecting').waitFor({ state: 'hidden' });
+}
+
+/** Promotes a standby, and gives it the addresses of the cluster, as a change in DNS would. */
+async function promote(context) {
+  const standby = await Cluster.start(1, SETTINGS);
+  context.after(() => standby.close());
+  const env = { PUBSUB_TOKEN: standby.ticket(), PUBSUB_SOURCE_TOKEN: cluster.ticket() };
+  await promisify(execFile)(program(), ['mirror', 'promote', '--source', cluster.url(1), '--brokers', standby.url(1), '--topic', '*', '--grants'], { env });
+
+  await cluster.close();
+  const portOf = (url) => Number(new URL(url).port);
+  for (const url of cluster.urls) {
+    const forwarder = createServer((socket) => pipeline(socket, connect(portOf(standby.url(1)), '127.0.0.1'), socket, () => {}));
+    await once(forwarder.listen(portOf(url), '127.0.0.1'), 'listening');
+    context.after(() => forwarder.close());
+  }
+}
+
 test('two users see only their own notifications, once and in order, across a token renewal and a killed broker', { timeout: 180_000 }, async () => {
   const users = [await logIn('ann'), await logIn('bob')];
   const [ann, bob] = users;
-  const { session } = await (await fetch(`${origin}/login?user=ann`, { method: 'POST' })).json();
 
   /** Sends notifications to both users until a condition holds. @param {string} what @param {() => boolean} condition */
   const sendUntil = (what, condition) =>
     eventually(what, async () => {
       const isMet = condition();
-      for (const { name, expected } of users) {
-        const text = `${expected.length} for ${name}`;
-        const response = await fetch(`${origin}/notify?${new URLSearchParams({ to: name, text })}`, { method: 'POST', headers: { 'x-session': session } });
-        assert.ok(response.ok, await response.text());
-        expected.push(`ann: ${text}`);
-      }
+      for (const user of users) await notify(user);
       return isMet;
     });
-
-  const assertShown = async () => {
-    for (const { page, expected } of users) {
-      const items = page.locator('#inbox li');
-      await items.getByText(String(expected.at(-1)), { exact: true }).first().waitFor({ timeout: 30_000 });
-      assert.deepEqual(await items.allTextContents(), expected);
-    }
-  };
 
   await bob.page.getByLabel('Text').fill('<b>hello</b>');
   await bob.page.getByRole('button', { name: 'Send' }).click();
@@ -131,7 +166,7 @@ test('two users see only their own notifications, once and in order, across a to
 
   const tokenCounts = users.map(({ tokens }) => tokens.size);
   await sendUntil('both streams have a new token', () => users.every(({ tokens }, index) => tokens.size > tokenCounts[index]));
-  await assertShown();
+  await assertShown(...users);
 
   // Each page chooses its broker at random. If they share one, one kill covers both.
   let remaining = users;
@@ -142,7 +177,7 @@ test('two users see only their own notifications, once and in order, across a to
 
     const hasMoved = () => served.every((user) => user.broker !== broker);
     await Promise.all([sendUntil('the streams have moved', hasMoved), cluster.kill(cluster.idOf(broker))]);
-    await assertShown();
+    await assertShown(...users);
 
     if (remaining.length > 0) {
       await cluster.heal();
@@ -151,8 +186,39 @@ test('two users see only their own notifications, once and in order, across a to
   }
 
   for (const { name, page, paths, errors } of users) {
-    assert.deepEqual([...paths], ['/topics/notifications/stream']);
+    assert.deepEqual([...paths], ['/topics/notifications/records', '/topics/notifications/stream']);
     assert.deepEqual(errors, []);
     assert.equal(await page.getByRole('status').textContent(), `Logged in as ${name}`);
+    await page.close();
   }
+});
+
+test('an inbox pages back, catches up after a sleep, reloads after a gap, and continues at a promoted standby', { timeout: 240_000 }, async (context) => {
+  await cluster.heal();
+  await awaitTopic();
+  const purge = () => administer('POST', 'topics/notifications/purge', {});
+  await purge();
+  const inbox = { name: 'ann', expected: [] };
+  while (inbox.expected.length < 25) await notify(inbox);
+
+  const { page, errors } = await logIn('ann');
+  const assertShownFrom = (first) => assertShown({ page, expected: inbox.expected.slice(first) });
+  await assertShownFrom(5);
+  await page.getByRole('button', { name: 'Show older' }).click();
+  await assertShownFrom(0);
+
+  await whileAsleep(page, () => notify(inbox));
+  await assertShownFrom(0);
+
+  await whileAsleep(page, async () => {
+    await notify(inbox);
+    await purge();
+    await notify(inbox);
+  });
+  await assertShownFrom(27);
+
+  await promote(context);
+  await notify(inbox);
+  await assertShownFrom(27);
+  assert.deepEqual(errors, []);
 });

@@ -39,7 +39,7 @@ export PUBSUB_TOKEN
 credential=$("$pubsub" token new)
 backend_token=$(awk '$1 == "token" { print $2 }' <<<"$credential")
 hash=$(awk '$1 == "sha256" { print $2 }' <<<"$credential")
-"$pubsub" topic create notifications --partitions 3
+"$pubsub" topic create notifications --partitions 3 --index-keys
 "$pubsub" grant set backend --token-sha256 "$hash" --topic notifications --allow publish,read
 
 PUBSUB_TOKEN=$backend_token node "$here/server.mjs" &
