@@ -4,6 +4,7 @@ import assert from 'node:assert/strict';
 import { execFile, spawn } from 'node:child_process';
 import { createHash, randomBytes } from 'node:crypto';
 import { once } from 'node:events';
+import { readFileSync } from 'node:fs';
 import { connect, createServer } from 'node:net';
 import { pipeline } from 'node:stream';
 import { after, before, test } from 'node:test';
@@ -60,6 +61,8 @@ async function administer(method, path, body) {
   return JSON.parse(text);
 }
 
+const purge = () => administer('POST', 'topics/notifications/purge', {});
+
 /** Creates the topic if it is missing, and waits until all its replicas are in sync, so that any broker may fail. */
 function awaitTopic() {
   const topic = { name: 'notifications', partitions: 3, replication_factor: 3, index_keys: true };
@@ -102,7 +105,7 @@ async function logIn(name) {
   return user;
 }
 
-/** Sends a user the next notification. */
+/** Sends a user the next notification. @param {{ name: string, expected: string[] }} user */
 async function notify({ name, expected }) {
   const { session } = await (await fetch(`${origin}/login?user=ann`, { method: 'POST' })).json();
   const text = `${expected.length} for ${name}`;
@@ -111,15 +114,16 @@ async function notify({ name, expected }) {
   expected.push(`ann: ${text}`);
 }
 
+/** @param {{ page: import('playwright-core').Page, expected: string[] }[]} users */
 async function assertShown(...users) {
   for (const { page, expected } of users) {
     const items = page.locator('#inbox li');
-    for (const text of [expected[0], expected.at(-1)]) await items.getByText(text, { exact: true }).first().waitFor({ timeout: 30_000 });
+    for (const text of [expected[0], expected[expected.length - 1]]) await items.getByText(text, { exact: true }).first().waitFor({ timeout: 30_000 });
     assert.deepEqual(await items.allTextContents(), expected);
   }
 }
 
-/** Runs `meanwhile` while a page is offline and frozen, and its token has expired. */
+/** Runs `meanwhile` while a page is offline and frozen, and its token has expired. @param {import('playwright-core').Page} page @param {() => Promise<void>} meanwhile */
 async function whileAsleep(page, meanwhile) {
   const devtools = await page.context().newCDPSession(page);
   await page.context().setOffline(true);
@@ -131,7 +135,7 @@ async function whileAsleep(page, meanwhile) {
   await page.getByText('Reconnecting').waitFor({ state: 'hidden' });
 }
 
-/** Promotes a standby, and gives it the addresses of the cluster, as a change in DNS would. */
+/** Promotes a standby, and gives it the addresses of the cluster, as a change in DNS would. @param {import('node:test').TestContext} context */
 async function promote(context) {
   const standby = await Cluster.start(1, SETTINGS);
   context.after(() => standby.close());
@@ -139,7 +143,7 @@ async function promote(context) {
   await promisify(execFile)(program(), ['mirror', 'promote', '--source', cluster.url(1), '--brokers', standby.url(1), '--topic', '*', '--grants'], { env });
 
   await cluster.close();
-  const portOf = (url) => Number(new URL(url).port);
+  const portOf = (/** @type {string} */ url) => Number(new URL(url).port);
   for (const url of cluster.urls) {
     const forwarder = createServer((socket) => pipeline(socket, connect(portOf(standby.url(1)), '127.0.0.1'), socket, () => {}));
     await once(forwarder.listen(portOf(url), '127.0.0.1'), 'listening');
@@ -193,16 +197,45 @@ test('two users see only their own notifications, once and in order, across a to
   }
 });
 
+test("the guide's EventSource sample misses nothing when its token expires at once, and stops at a logout", { timeout: 120_000 }, async () => {
+  await cluster.heal();
+  await awaitTopic();
+  await purge();
+  const guide = readFileSync(`${ROOT}/docs/guides/live-notifications.md`, 'utf8');
+  const [, sample] = /## Read with EventSource.*?```js\n(.*?)```/s.exec(guide) ?? [];
+  const inbox = { name: 'bob', expected: [], page: await browser.newPage() };
+
+  let tokens = 0;
+  await inbox.page.route('**/token', async (route) => {
+    tokens += 1;
+    if (tokens > 2) return route.fulfill({ status: 401 });
+    // More than the sample's `last`, so that only its event id can bring them all.
+    while (tokens === 2 && inbox.expected.length < 21) await notify(inbox);
+    const body = JSON.stringify({ subject: 'bob', keys: ['bob'], ttl_ms: 2_400 });
+    const issued = await fetch(`${cluster.url(1)}/topics/notifications/tokens`, { method: 'POST', headers: { authorization: `Bearer ${BACKEND_TOKEN}` }, body });
+    await route.fulfill({ json: await issued.json() });
+  });
+  await inbox.page.goto(origin);
+  const content = `
+    const show = ({ from, text }) => inbox.append(Object.assign(document.createElement('li'), { textContent: from + ': ' + text }));
+    const showLogin = () => document.body.append('Please log in');
+    ${sample.replace('https://events.example.com', cluster.url(1))}`;
+  await inbox.page.addScriptTag({ type: 'module', content });
+
+  await inbox.page.getByText('Please log in').waitFor({ timeout: 60_000 });
+  await assertShown(inbox);
+  await inbox.page.close();
+});
+
 test('an inbox pages back, catches up after a sleep, reloads after a gap, and continues at a promoted standby', { timeout: 240_000 }, async (context) => {
   await cluster.heal();
   await awaitTopic();
-  const purge = () => administer('POST', 'topics/notifications/purge', {});
   await purge();
   const inbox = { name: 'ann', expected: [] };
   while (inbox.expected.length < 25) await notify(inbox);
 
   const { page, errors } = await logIn('ann');
-  const assertShownFrom = (first) => assertShown({ page, expected: inbox.expected.slice(first) });
+  const assertShownFrom = (/** @type {number} */ first) => assertShown({ page, expected: inbox.expected.slice(first) });
   await assertShownFrom(5);
   await page.getByRole('button', { name: 'Show older' }).click();
   await assertShownFrom(0);

@@ -109,4 +109,8 @@ pub enum Invariant {
     /// A subscriber of a shared tail takes every matching record from its start on, once and in
     /// order, or learns that it is behind.
     F1,
+    /// A search by key returns what a filtered scan would.
+    F2,
+    /// A client learns of a gap before it gets an id that lies past the gap.
+    F3,
 }
