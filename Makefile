@@ -101,6 +101,7 @@ bench-peers: setup ## Compare with NATS JetStream and Kafka on this machine (ARG
 
 bench-fanout: setup ## Check capacity, memory, CPU time and failover with many live subscribers, beside NATS (ARGS="--only capacity --http2-streams 100000")
 	@bench/scripts/peers.sh --fanout $(ARGS)
+	$(if $(ARGS),,@bench/pages/run.sh)
 
 bench-jobs: setup ## Check work queues through the client libraries, beside BullMQ and NATS (ARGS="rates patterns backlogs")
 	@bench/jobs/run.sh $(ARGS)

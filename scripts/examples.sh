@@ -63,7 +63,7 @@ fi
 
 check_types() {
     MYPYPATH=$PYTHONPATH mypy --strict --cache-dir "$place/mypy" --follow-imports silent "$root"/examples/orders/*.py \
-        "$root/bench/scripts/brokers.py" "$root"/bench/jobs/*.py &&
+        "$root/bench/scripts/brokers.py" "$root"/bench/{jobs,pages}/*.py &&
         (cd "$work" && "$place/node_modules/.bin/tsc" --noEmit --strict --allowJs --checkJs --skipLibCheck \
             --maxNodeModuleJsDepth 5 --module nodenext --target es2022 --types node orders/*.mjs "$root/bench/jobs/load.mjs")
 }
