@@ -8,7 +8,7 @@
 #   storage-scale    Startup, memory, deletion, retention, sizing and migration with much data (ARGS=checks, GIGABYTES=n)
 #   key-lookup       Whether a lookup among 5 million keys takes at most twice as long as among 50,000 (KEYS=n)
 #   backlogs         How long a new job waits behind a million others, or beside failed ones (JOBS=n, ROUNDS=3)
-#   pages            Histories, long polls and idle streams, as in bench-fanout (ARGS="history waiting", ROUNDS=3)
+#   pages            Histories, catching up and waiting readers, as in bench-fanout (ARGS="history away waiting", ROUNDS=3)
 #   readers          What many waiting readers cost publishers (READERS=200, SECONDS_EACH=60)
 #   idle-partitions  What idle partitions cost (PARTITIONS=30000, SECONDS_EACH=10)
 #   catch-up         What a broker that catches up costs publishers (SECONDS_EACH=10)

@@ -24,7 +24,7 @@ def fill(ports: list[int], bodies: list[bytes]) -> float:
     began = time.monotonic()
     with ThreadPoolExecutor(PUBLISHERS) as pool:
         list(pool.map(partial(publish, ports[0]), bodies * LAST))
-    wait_until(lambda: all(b"\npubsub_key_index_lag 0\n" in call(port, "GET", "/metrics") for port in ports))
+    wait_until(lambda: all(b"\npubsub_key_index_lag 0\n" in call(port, "GET", "/metrics", media_type="text/plain") for port in ports))
     return time.monotonic() - began
 
 
