@@ -137,6 +137,21 @@ test('a stopped search keeps its matches, and continues up to the end that the t
   assert.deepEqual(await offsets(page), ['0:0', '1:0']);
 });
 
+test('the history of a key pages back from its newest record', async () => {
+  await post('admin/topics?wait=ready', { name: 'inbox', index_keys: true });
+  await post('topics/inbox/publish', { records: Array.from({ length: 44 }, (_, n) => ({ key: n % 2 ? 'other' : MARKUP, value: n })) });
+  const page = await open('inbox/keys');
+  await page.locator('input[name="key"]').fill(MARKUP);
+  await button(page, 'Show history').click();
+  await page.getByRole('cell', { name: '0:42', exact: true }).waitFor();
+  assert.deepEqual(await offsets(page), Array.from({ length: 20 }, (_, n) => `0:${42 - 2 * n}`));
+  await capture(page, 'history');
+
+  await button(page, 'Next').click();
+  await page.getByRole('cell', { name: '0:0', exact: true }).waitFor();
+  assert.deepEqual(await offsets(page), ['0:2', '0:0']);
+});
+
 test('keys, headers and values stay text, and numbers keep their digits', async () => {
   await post('admin/topics?wait=ready', { name: 'markup' });
   const text = JSON.stringify(MARKUP);

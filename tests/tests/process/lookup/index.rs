@@ -4,6 +4,7 @@
 use super::{TIMEOUT, alter, compacted, get, publish, value};
 use anyhow::ensure;
 use pubsub_tests::cluster::await_condition::eventually;
+use pubsub_tests::cluster::process::binary;
 use pubsub_tests::cluster::shared::alone;
 use pubsub_tests::cluster::topic::Topic;
 use pubsub_tests::cluster::{Cluster, Settings};
@@ -219,4 +220,53 @@ async fn the_index_follows_compaction_retention_and_the_deletion_of_its_topic() 
         Ok(())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pubsub_history_is_complete_whatever_has_happened_to_its_index() {
+    let _alone = alone().await;
+    let cluster = one_broker(&[("PUBSUB_STORAGE_KEY", STORAGE_KEY)]).await;
+    let topic = Topic::create(&cluster, 1, "history", "rf=1&index_keys=true&wait=ready").await;
+    for round in 0..20 {
+        fill(&topic, |_| round.into()).await;
+    }
+
+    let path = cluster.place(1).data.join("key-history.sqlite");
+    let change = |sql| Connection::open(&path).unwrap().execute_batch(sql).unwrap();
+    let next_keys = [
+        ("PUBSUB_STORAGE_KEY", NEXT_STORAGE_KEY),
+        ("PUBSUB_STORAGE_KEYS_OLD", STORAGE_KEY),
+    ];
+    let faults: [&dyn Fn(); 5] = [
+        &|| (),
+        &|| std::fs::remove_file(&path).unwrap(),
+        &|| change("UPDATE entry SET postings = zeroblob(length(postings))"),
+        &|| change("UPDATE log SET last_epoch = last_epoch + 1; DELETE FROM entry"),
+        &|| cluster.set_environment(1, &next_keys),
+    ];
+    for fault in faults {
+        eventually("the index is saved", 2 * TIMEOUT, async || {
+            let sql = Connection::open_with_flags(&path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+            let intact = "SELECT 1 FROM entry WHERE postings != zeroblob(length(postings))";
+            Ok(sql.query_row(intact, [], |_| Ok(()))?)
+        })
+        .await;
+        cluster.kill9(1);
+        fault();
+        cluster.start_broker(1);
+        cluster.wait_ready().await;
+
+        let mut command = tokio::process::Command::new(binary("pubsub"));
+        command.args(["history", &topic.name, "secret-key-7", "--last", "19"]);
+        let output = command
+            .env("PUBSUB_BROKERS", cluster.url(1))
+            .output()
+            .await
+            .unwrap();
+        let printed = String::from_utf8_lossy(&output.stdout);
+        assert!(
+            printed.lines().eq((1..20).map(|round| round.to_string())),
+            "{output:?}"
+        );
+    }
 }
