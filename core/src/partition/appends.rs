@@ -26,6 +26,9 @@ pub(super) struct Gathered {
 /// The minimum size of a batch that is compressed, in bytes. Compressing smaller batches saves no
 /// space.
 const COMPRESSED_FROM_BYTES: usize = 400;
+/// The size up to which publishes are merged in a topic with `index_keys`. A history reads a whole
+/// batch for each of its records.
+const INDEXED_MERGE_BYTES_MAX: usize = 32 << 10;
 
 /// One publisher's records.
 #[derive(Debug)]
@@ -68,14 +71,14 @@ struct Group {
 }
 
 impl Group {
-    fn accepts(&self, append: &Append) -> bool {
+    fn accepts(&self, append: &Append, bytes_max: usize) -> bool {
         if self.appends.is_empty() {
             return true;
         }
 
         let can_merge = append.is_mergeable() && !self.is_closed;
         let fits = self.records + append.records() <= BATCH_RECORDS_MAX
-            && self.bytes + append.record_bytes() + HEADER_BYTES <= BATCH_BYTES_MAX;
+            && self.bytes + append.record_bytes() + HEADER_BYTES <= bytes_max;
         let repeats_key =
             claim_of(&append.batch).is_some_and(|claim| self.keys.contains(&claim.key));
         can_merge && fits && !repeats_key
@@ -198,9 +201,14 @@ impl Replicas {
     /// publishes. The publishes are checked in order, because each check depends on the earlier
     /// ones.
     fn place_all(&mut self, partition: TopicPartition, appends: Vec<Append>, now_ms: i64) {
+        let bytes_max = match self.replicas.get(&partition).and_then(Replica::leading) {
+            Some(leading) if leading.indexes_keys => INDEXED_MERGE_BYTES_MAX,
+            _ => BATCH_BYTES_MAX,
+        };
+
         let mut group = Group::default();
         for append in appends {
-            if !group.accepts(&append) {
+            if !group.accepts(&append, bytes_max) {
                 let full_group = std::mem::take(&mut group);
                 self.place(partition, full_group.appends, now_ms);
             }

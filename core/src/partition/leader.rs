@@ -23,6 +23,7 @@ pub(super) struct Leading {
     pub(super) min_isr: u32,
     /// The compression to apply to uncompressed batches.
     pub(super) compression: Option<Compression>,
+    pub(super) indexes_keys: bool,
     /// The number of in-sync replicas that the image does not show as fenced.
     pub(super) alive: u32,
     pub(super) followers: BTreeMap<BrokerId, Progress>,
@@ -293,6 +294,7 @@ impl Leading {
             part_epoch: entry.part_epoch,
             min_isr,
             compression: None,
+            indexes_keys: false,
             alive: 0,
             followers: BTreeMap::new(),
             isr_request: None,

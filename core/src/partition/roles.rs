@@ -179,6 +179,7 @@ impl Replicas {
 
         let topic = image.topics.get(&partition.topic);
         leading.compression = topic.and_then(|topic| topic.config.compression);
+        leading.indexes_keys = topic.is_some_and(|topic| topic.config.index_keys);
         leading.learn(entry, min_isr, image);
 
         let wanted: BTreeSet<BrokerId> = placed(entry).into_iter().filter(|id| *id != me).collect();

@@ -101,3 +101,21 @@ async fn a_key_keeps_its_order_when_partitions_are_added() {
     let values = whole_history(&it, "key=user/7&last=50").await;
     assert_eq!(values, Vec::from_iter((7..9_000).step_by(50)));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_history_does_not_read_the_publishes_that_arrived_with_its_records() {
+    let it = Fixture::new(1).await;
+    it.administer("PATCH", "", json!({"index_keys": true}))
+        .await;
+    let record = |key: u32| json!({"key": key.to_string(), "value": "x".repeat(20_000)});
+    futures::future::join_all((0..40).map(|key| it.publish(vec![record(key)]))).await;
+
+    eventually("the index has the record", TIMEOUT, async || {
+        let before = it.metric("store_read_bytes_total").await?;
+        assert_eq!(it.read("key=20&last=2").await["records"][0]["key"], "20");
+        let read = it.metric("store_read_bytes_total").await? - before;
+        ensure!(read < 40_000, "{read} bytes were read");
+        Ok(())
+    })
+    .await;
+}
