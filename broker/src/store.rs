@@ -209,6 +209,7 @@ impl Store {
         writes: Vec<ReplicaWrite>,
         done: impl FnOnce(WriteId) + Send + 'static,
     ) -> Result<(), StoreError> {
+        self.key_history.note_writes(&writes);
         let writes = writes
             .into_iter()
             .map(|write| SealedWrite::new(write, &self.shared.sealer))

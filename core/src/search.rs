@@ -6,6 +6,7 @@
 pub mod history;
 pub mod summaries;
 pub mod windows;
+pub mod written;
 
 use crate::filter::Filter;
 use crate::ids::{LeaderEpoch, Offset};

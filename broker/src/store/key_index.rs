@@ -23,6 +23,7 @@ use pubsub_core::partition::ReplicaView;
 use pubsub_core::record::Batch;
 use pubsub_core::search::KeyHasher;
 use pubsub_core::search::windows::Posting;
+use pubsub_core::search::written::Written;
 use sha2::Sha256;
 use std::collections::{BTreeMap, HashMap};
 use tokio::sync::Mutex;
@@ -37,6 +38,7 @@ pub(crate) struct KeyIndex {
     hasher: Hmac<Sha256>,
     file: IndexFile,
     state: Mutex<State>,
+    written: std::sync::Mutex<Written>,
 }
 
 #[derive(Default)]
@@ -125,6 +127,7 @@ impl KeyIndex {
             hasher,
             file,
             state: Mutex::new(state),
+            written: std::sync::Mutex::default(),
         }
     }
 

@@ -210,6 +210,9 @@ impl Store {
             return Ok(());
         }
         let end = unread.end.min(unread.start.saturating_add(STEP_OFFSETS));
+        if kind == Kind::History && self.key_history.add_written(partition, id, end).await {
+            return Ok(());
+        }
         let batches = self
             .read(partition, unread.start, end, STEP_BYTES)
             .await

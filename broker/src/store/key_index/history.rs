@@ -6,12 +6,52 @@ use super::{KeyIndex, Mark};
 use crate::store::error::StoreError;
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::lookup::Progress;
+use pubsub_core::partition::ReplicaWrite;
 use pubsub_core::search::Knowledge;
 use pubsub_core::search::windows::{Posting, bucket_key, bucket_of, decode, encode, window_of};
+use pubsub_core::search::written::Written;
 use rusqlite::Connection;
 use std::collections::BTreeSet;
+use std::sync::{MutexGuard, PoisonError};
 
 impl KeyIndex {
+    pub(super) fn written(&self) -> MutexGuard<'_, Written> {
+        self.written.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(in crate::store) fn note_writes(&self, writes: &[ReplicaWrite]) {
+        let mut written = self.written();
+        for write in writes {
+            if write.delete || write.truncate_to.is_some() || write.reset_to.is_some() {
+                written.forget(write.partition);
+            }
+            written.append(write.partition, &write.batches);
+        }
+    }
+
+    /// Advances an index toward `end` without reading the log. Returns whether it could.
+    pub(in crate::store) async fn add_written(
+        &self,
+        partition: TopicPartition,
+        id: i64,
+        end: Offset,
+    ) -> bool {
+        let mut state = self.state.lock().await;
+        let Some(log) = state.log(partition, id) else {
+            return false;
+        };
+        let mut written = self.written();
+        written.watch(partition, self.short_hasher(partition.topic));
+        let Some((postings, progress)) = written.take(partition, log.mark.progress, end) else {
+            return false;
+        };
+
+        log.mark.progress = progress;
+        log.postings.extend(&postings);
+        state.unsaved += postings.len();
+        true
+    }
+
     /// Returns the offsets that may have one of `hashes`, in the indexed part of the window around
     /// `offset`. Returns `None` if the index does not cover `offset`, or cannot be used now.
     pub(in crate::store) async fn candidates(

@@ -37,9 +37,10 @@ impl KeyIndex {
                 .copied()
                 .filter(|at| is_broken || !is_wanted(*at))
                 .collect();
-            unwanted
-                .into_iter()
-                .for_each(|partition| state.discard(partition));
+            for partition in unwanted {
+                state.discard(partition);
+                self.written().forget(partition);
+            }
             (state.logs.is_empty(), state.discarded.clone())
         };
         if is_broken || (is_empty && self.file.exists().await) {
