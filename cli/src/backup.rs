@@ -9,6 +9,7 @@ mod failures;
 mod files;
 mod format;
 mod groups;
+mod growth;
 mod manifest;
 mod missing;
 mod origin;
@@ -457,6 +458,7 @@ async fn plan(outage: &Outage<'_>, named: &[String]) -> Result<Manifest, Failure
         Err(error) if is_unsupported(&error) => {}
         Err(error) => return Err(error.into()),
     }
+    growth::add(client, &mut manifest).await?;
 
     let mut queues = manifest.groups.iter().flat_map(|group| &group.work);
     let mut configs = manifest.topics.iter().map(|topic| &topic.config);

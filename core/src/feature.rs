@@ -122,6 +122,8 @@ pub enum Feature {
     PackedIds,
     /// A topic can have the setting `index_keys`.
     KeyHistoryIndex,
+    /// Backups and changes of topics have the field `grown`.
+    DeclaredGrowth,
 }
 
 impl Feature {
@@ -183,6 +185,7 @@ impl Feature {
             | Self::TombstoneChecks
             | Self::PackedIds
             | Self::KeyHistoryIndex
+            | Self::DeclaredGrowth
             | Self::ReservedSelectors => 10,
         }
     }

@@ -27,7 +27,6 @@ use pubsub_core::control::{self, Refusal};
 use pubsub_core::feature::Feature;
 use pubsub_core::ids::{At, BrokerId, GroupId, TopicId, TopicName};
 use pubsub_core::limits::{PARTITIONS_MAX, REPLICATION_FACTOR_MAX};
-use pubsub_core::mirror::wire::Action as MirrorAction;
 use pubsub_core::mirror::wire::Action;
 use pubsub_core::peer::request::Propose;
 use pubsub_core::peer::{Applied, Change, TopicChange};
@@ -209,6 +208,11 @@ async fn route(
     let _waiting = service.quotas.admit_changes(cx, changes.len())?;
 
     // An older controller could not decode such a change.
+    if changes.iter().any(declares_growth) {
+        service
+            .require_level(Feature::DeclaredGrowth, "the field grown")
+            .await?;
+    }
     if changes.iter().any(names_key_index) {
         service
             .require_level(Feature::KeyHistoryIndex, "the setting index_keys")
@@ -555,6 +559,13 @@ fn retention_groups(change: &Change) -> Option<&BTreeSet<GroupId>> {
     }
 }
 
+fn declares_growth(change: &Change) -> bool {
+    let Change::Topic { change, .. } = change else {
+        return false;
+    };
+    matches!(&**change, TopicChange::Alter { settings, .. } if settings.grown)
+}
+
 /// Returns whether a change has the setting `index_keys`.
 fn names_key_index(change: &Change) -> bool {
     match change {
@@ -564,8 +575,8 @@ fn names_key_index(change: &Change) -> bool {
             _ => false,
         },
         Change::Mirror { change, .. } => match &change.action {
-            MirrorAction::Follow(follow) => follow.settings.config.index_keys,
-            MirrorAction::Update { settings, .. } => settings.config.index_keys,
+            Action::Follow(follow) => follow.settings.config.index_keys,
+            Action::Update { settings, .. } => settings.config.index_keys,
             _ => false,
         },
         _ => false,

@@ -67,6 +67,7 @@ pub(crate) async fn list(service: &Service, cx: &Context, all: bool) -> ServiceR
     Ok(Listing {
         cluster_id: image.cluster_id,
         at: image.at,
+        feature_level: image.feature_level,
         topics,
     })
 }

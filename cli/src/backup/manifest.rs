@@ -120,6 +120,9 @@ pub(crate) struct SavedTopic {
     pub(crate) name: String,
     pub(super) id: TopicId,
     pub(crate) partitions: u32,
+    /// Whether the topic has gained partitions. It needs version 6 or 7.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) grown: bool,
     pub(crate) config: TopicConfig,
     /// Partitions whose records are saved.
     pub(crate) logs: Vec<SavedLog>,
@@ -146,6 +149,7 @@ impl From<TopicDescription> for SavedTopic {
             name: topic.name,
             id: topic.id,
             partitions: u32::try_from(topic.partition_count).unwrap_or(u32::MAX),
+            grown: false,
             config: topic.config,
             logs: Vec::new(),
             progress: None,
@@ -579,6 +583,7 @@ mod tests {
             name: "orders".to_owned(),
             id: TopicId(uuid::Uuid::nil()),
             partitions: 2,
+            grown: false,
             config: TopicConfig::with_copies(1, 1),
             logs: (0..count)
                 .map(|partition| SavedLog {

@@ -29,6 +29,7 @@ pub(super) async fn create(
             if can_import && rf.is_none() {
                 replicate_as_saved(client, topic, &found.config).await?;
             }
+            declare_growth(&admin, topic).await?;
             return Ok(found.config.owner.is_some());
         }
         Err(error) if error.problem_code() == Some(ProblemCode::TopicNotFound) => {}
@@ -42,7 +43,7 @@ pub(super) async fn create(
         .with_replication_factor(Some(rf.unwrap_or(topic.config.replication_factor)))
         .with_min_isr(min_isr);
     match admin.ensure_topic(&request, &Guard::default()).await {
-        Ok(_) => Ok(false),
+        Ok(_) => declare_growth(&admin, topic).await.map(|()| false),
         Err(error) => {
             let few = error.problem_code() == Some(ProblemCode::TooFewBrokers);
             let failure = Failure::from(error);
@@ -53,6 +54,16 @@ pub(super) async fn create(
             })
         }
     }
+}
+
+async fn declare_growth(admin: &Admin, saved: &SavedTopic) -> Result<(), Failure> {
+    if !saved.grown {
+        return Ok(());
+    }
+    let mut change = TopicPatch::default();
+    change.grown = true;
+    let otherwise = "may not keep the order of keys that are in several partitions";
+    patch_or_warn(admin, &saved.name, &change, otherwise).await
 }
 
 /// Gives an existing, empty topic what its creator may have left out. This must precede the records,

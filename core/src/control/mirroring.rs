@@ -294,17 +294,11 @@ fn update(
     entry: &TopicEntry,
     settings: &TopicSettings,
 ) -> Result<Vec<Op>, Refusal> {
-    let count = TopicPatch::default().with_partitions(Some(settings.partitions));
+    let mut count = TopicPatch::default().with_partitions(Some(settings.partitions));
+    // A topic that was taken over may have had all partitions from the start.
+    count.grown = settings.grown;
     let extras = Extras::default();
     let mut ops = topics::alter(image, &entry.name, &count, &extras, None, false)?.ops;
-    // A topic that was taken over may have had all partitions from the start. Adding none marks it
-    // as grown, which keeps the jobs of a key in order.
-    if settings.grown && !entry.grown {
-        ops.push(Op::AddPartitions {
-            id: topic,
-            partitions: Vec::new(),
-        });
-    }
 
     let config = checked_config(image, settings, &entry.config)?;
     if config != entry.config {

@@ -287,6 +287,13 @@ pub(super) fn alter(
         }
     }
 
+    if change.grown && !entry.grown {
+        ops.push(Op::AddPartitions {
+            id: topic,
+            partitions: Vec::new(),
+        });
+    }
+
     if !ops.is_empty() {
         // Estimate the size of the topic's metadata after the change. Assume that the new
         // partitions' entries are as large as the existing ones.

@@ -42,6 +42,9 @@ pub struct Listing {
     pub cluster_id: ClusterId,
     /// The version of the metadata.
     pub at: At,
+    /// Zero from brokers before 0.5.0.
+    #[serde(default)]
+    pub feature_level: u16,
     /// Sorted by name.
     pub topics: Vec<ListedTopic>,
 }

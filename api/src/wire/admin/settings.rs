@@ -32,6 +32,9 @@ pub struct TopicPatch {
     /// New number of partitions. It cannot be lower than the current number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partitions: Option<u32>,
+    /// Treat the topic as one that has gained partitions, so that a key may be in several. It cannot be undone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub grown: bool,
     /// New number of replicas per partition. Added replicas catch up; surplus ones are dropped once enough others are in sync.
     #[serde(default, alias = "rf", skip_serializing_if = "Option::is_none")]
     pub replication_factor: Option<u32>,
@@ -98,6 +101,7 @@ impl TopicPatch {
             .map(|(name, value)| (name.clone(), Some(value.clone())));
         Self {
             partitions: None,
+            grown: false,
             replication_factor: Some(config.replication_factor),
             min_isr: Some(config.min_isr),
             retention_ms: config.retention_ms.map(Some),
@@ -235,6 +239,7 @@ impl TopicCreation {
     pub fn settings(&self) -> TopicPatch {
         TopicPatch {
             partitions: self.partitions,
+            grown: false,
             replication_factor: self.replication_factor,
             min_isr: self.min_isr,
             retention_ms: self.retention_ms.map(Some),

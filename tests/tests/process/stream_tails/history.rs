@@ -1,6 +1,7 @@
 //! The last records of a key, and a key's order across partitions.
 
 use super::*;
+use pubsub_tests::cluster::process::binary;
 use pubsub_tests::http::items;
 
 /// Publishes numbered records to 50 keys in turn.
@@ -77,19 +78,40 @@ async fn a_stream_continues_a_history_or_begins_with_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_keeps_its_order_when_partitions_are_added() {
+async fn a_key_keeps_its_order_when_partitions_are_added_and_after_a_restore() {
     let it = Fixture::new(2).await;
     let empty = it.read("last=1").await;
     for (partitions, numbers) in [(2, 0..3_000), (3, 3_000..6_000), (7, 6_000..9_000)] {
-        it.administer("PATCH", "", json!({"partitions": partitions}))
-            .await;
+        it.administer(
+            "PATCH",
+            "",
+            json!({"partitions": partitions, "index_keys": true}),
+        )
+        .await;
         publish_numbers(&it, numbers).await;
     }
 
-    for query in ["", "key_prefix=user/"] {
-        let mut stream = it
-            .open(query, empty["last_event_id"].as_str().unwrap())
-            .await;
+    expect_keys_in_order(&it, empty["last_event_id"].as_str().unwrap()).await;
+
+    let dir = tempfile::tempdir().unwrap();
+    let (backup, name) = (dir.path().to_str().unwrap(), &*it.topic.name);
+    let run = async |action| {
+        let mut command = tokio::process::Command::new(binary("pubsub"));
+        command
+            .args([action, backup, "--topic", name])
+            .env("PUBSUB_BROKERS", it.cluster.url(1));
+        let output = command.output().await.unwrap();
+        assert!(output.status.success(), "{output:?}");
+    };
+    run("backup").await;
+    it.administer("DELETE", "", json!({})).await;
+    run("restore").await;
+    expect_keys_in_order(&it, "").await;
+}
+
+async fn expect_keys_in_order(it: &Fixture, last_id: &str) {
+    for query in ["from=earliest", "from=earliest&key_prefix=user/"] {
+        let mut stream = it.open(query, last_id).await;
         let mut next = Vec::from_iter(0..50);
         for _ in 0..9_000 {
             let value = next_record(&mut stream).await["value"].as_u64().unwrap();
@@ -98,7 +120,7 @@ async fn a_key_keeps_its_order_when_partitions_are_added() {
             *expected += 50;
         }
     }
-    let values = whole_history(&it, "key=user/7&last=50").await;
+    let values = whole_history(it, "key=user/7&last=50").await;
     assert_eq!(values, Vec::from_iter((7..9_000).step_by(50)));
 }
 

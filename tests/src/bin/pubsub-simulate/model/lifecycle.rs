@@ -515,9 +515,13 @@ impl Run {
             .await?;
         }
         self.pubsub(&["restore", &backup]).await?;
+        let manifest = std::fs::read(format!("{backup}/manifest.json"))?;
+        let manifest: serde_json::Value = serde_json::from_slice(&manifest)?;
+        let saves_growth = manifest["version"].as_u64() >= Some(6);
         self.followers = Followers::default();
         for topic in existing {
             self.await_metadata(topic).await?;
+            self.topics[topic].grown &= saves_growth;
             self.restored(topic);
         }
         self.reach(
@@ -555,7 +559,6 @@ impl Run {
         model.queues.iter_mut().for_each(Queue::return_in_flight);
         // A backup does not contain idempotency keys, so the restored topic has forgotten them.
         model.keyed.clear();
-        model.grown = false;
         let has_scheduled = !model.scheduled.is_empty();
         let has_redriven = model.queues.iter().any(|queue| !queue.redriven.is_empty());
         let has_open = model.queues.iter().any(Queue::has_waiting);
