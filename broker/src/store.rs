@@ -384,6 +384,24 @@ impl Store {
             .await
     }
 
+    /// Returns the offset below which a log is compacted. Unlike [`Store::compacted_ends`], it does
+    /// not wait for the writer, which verifies the row. So it must not decide what is deleted.
+    ///
+    /// # Errors
+    /// Fails like [`Store::clean`].
+    pub(crate) async fn compacted_end(
+        &self,
+        partition: TopicPartition,
+    ) -> Result<Offset, StoreError> {
+        let read = self
+            .readers
+            .with(move |shared, sql| match shared.part(partition) {
+                Some(part) => Ok(compaction::unverified_end(sql, part.id)?),
+                None => Ok(0),
+            });
+        read.await
+    }
+
     /// Returns the offset below which each of these logs is compacted or deleted.
     ///
     /// # Errors

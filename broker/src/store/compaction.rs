@@ -76,6 +76,12 @@ pub(super) fn clean(
     Ok((clean, remembered.into_iter().collect()))
 }
 
+pub(super) fn unverified_end(connection: &Connection, part: i64) -> rusqlite::Result<Offset> {
+    let mut select = connection.prepare_cached("SELECT * FROM compaction WHERE part = ?1")?;
+    let mut rows = select.query([part])?;
+    rows.next()?.map_or(Ok(0), |row| unsigned(row, 1))
+}
+
 /// Reads a log's compaction progress, if any is stored.
 pub(super) fn saved(connection: &Connection, part: i64) -> rusqlite::Result<Option<Clean>> {
     let mut clean = rows_of(connection, "compaction", part, |row| {

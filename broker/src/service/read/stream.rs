@@ -8,7 +8,7 @@ mod at_tail;
 mod by_time;
 pub(crate) mod format;
 mod from_log;
-mod gaps;
+pub(super) mod gaps;
 pub(crate) mod lanes;
 mod member;
 

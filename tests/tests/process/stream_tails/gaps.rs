@@ -85,6 +85,11 @@ async fn an_expired_tombstone_is_a_gap() {
     let id = id_at_end(&it).await;
     delete_and_expire(&it).await;
     expect_gap(&mut it.open("", &id).await, "compacted").await;
+
+    it.administer("PATCH", "", json!({"compact": false})).await;
+    it.await_metric("stream_tails", 0).await;
+    let _other = it.open_at_tail("from=latest").await;
+    expect_gap(&mut it.open("", &id).await, "compacted").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -114,7 +114,11 @@ impl Follower {
 
     /// Tries to subscribe to the tails of all topics. Returns whether that succeeded.
     pub(super) async fn join_tails(&mut self) -> bool {
-        let is_ready = |lane: &Lane| lane.stream.unplaced().is_empty() && lane.unchecked.is_empty();
+        let is_ready = |lane: &Lane| {
+            // Unless compaction is on, the tail's own check of the records that it loads is enough.
+            let is_checked = lane.unchecked.is_empty() || !lane.topic.entry.config.compact;
+            lane.stream.unplaced().is_empty() && is_checked
+        };
         if !self.can_use_tails()
             || Instant::now() < self.subscribe_at
             || !self.lanes.iter().all(is_ready)
@@ -152,6 +156,9 @@ impl Follower {
 
         if subscriptions.len() == self.lanes.len() {
             self.order = Default::default();
+            self.lanes
+                .iter_mut()
+                .for_each(|lane| lane.unchecked.clear());
             self.at_tail = Some(AtTail {
                 subscriptions,
                 waker,

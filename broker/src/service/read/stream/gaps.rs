@@ -7,8 +7,8 @@ use super::lanes::Gap;
 use crate::clock::wall_ms;
 use crate::service::Service;
 use crate::service::error::{ServiceResult, unreadable};
-use crate::service::read::fetch::nobody;
 use crate::service::read::fetch::rotation::Filled;
+use crate::service::read::fetch::{Cursor, nobody};
 use crate::service::read::offsets::{ask_replicas, end_of};
 use crate::service::router::Operation;
 use crate::service::router::attempts::Destination;
@@ -16,7 +16,7 @@ use crate::service::topics::Topic;
 use futures::future::join_all;
 use pubsub_core::control::kafka_settings::compaction_timing;
 use pubsub_core::feature::Feature;
-use pubsub_core::ids::Offset;
+use pubsub_core::ids::BrokerId;
 use pubsub_core::peer::Start;
 use pubsub_core::peer::request::LacksTombstones;
 use std::time::Duration;
@@ -57,20 +57,20 @@ impl Follower {
         }
     }
 
-    /// Notes the partitions of compacted topics that have resumed, or were not checked for so long
-    /// that a slow stream could have missed a tombstone.
+    /// Notes the partitions that have resumed, because any topic may have been compacted once. Also
+    /// notes those that were not checked for so long that a slow stream could have missed a tombstone.
     pub(super) fn schedule_tombstone_checks(&mut self) {
         for lane in self.lanes.iter_mut() {
             let resumed = lane.stream.take_resumed();
-            if !lane.topic.entry.config.compact
-                || !self.service.all_support(Feature::TombstoneChecks)
-            {
+            if !self.service.all_support(Feature::TombstoneChecks) {
                 continue;
             }
 
             lane.unchecked.extend(resumed);
             let interval = Duration::from_millis(safe_age_ms(&lane.topic).unsigned_abs());
-            if lane.checked_at.elapsed() >= interval.max(CHECK_INTERVAL_MIN) {
+            if lane.topic.entry.config.compact
+                && lane.checked_at.elapsed() >= interval.max(CHECK_INTERVAL_MIN)
+            {
                 lane.checked_at = Instant::now();
                 let positions = lane.positions().into_iter();
                 lane.unchecked
@@ -87,16 +87,21 @@ impl Follower {
                 && self.lanes[lane].unchecked.remove(&page.partition)
                 && (1..page.readable_end).contains(&cursor.from)
             {
-                due.push((lane, page.partition, cursor.from));
+                due.push((lane, *cursor, page.replica));
             }
         }
 
-        let check = |(lane, partition, from): (usize, u32, Offset)| {
-            lacks_tombstones(&self.service, &self.lanes[lane].topic, partition, from)
+        let check = |(lane, cursor, replica): (usize, Cursor, BrokerId)| {
+            may_lack_tombstones(
+                &self.service,
+                &self.lanes[lane].topic,
+                cursor,
+                Some(replica),
+            )
         };
         let checks = join_all(due.clone().into_iter().map(check)).await;
         for ((lane, ..), lacks) in due.into_iter().zip(checks) {
-            if lacks.unwrap_or(true) {
+            if lacks {
                 self.lanes.note_gap(lane, Gap::Compacted);
             }
         }
@@ -108,20 +113,19 @@ fn safe_age_ms(topic: &Topic) -> i64 {
     compaction_timing(&topic.entry.config).tombstone_ms / 2
 }
 
-async fn lacks_tombstones(
+pub(in crate::service::read) async fn may_lack_tombstones(
     service: &Service,
     topic: &Topic,
-    partition: u32,
-    from: Offset,
-) -> ServiceResult<bool> {
-    let at = topic.partition(partition)?;
+    Cursor { at, from, .. }: Cursor,
+    prefer: Option<BrokerId>,
+) -> bool {
     let request = LacksTombstones {
         partition: at,
         from,
         expired_ms: wall_ms().saturating_sub(safe_age_ms(topic)),
     };
-    let (lacks, _) = ask_replicas(service, topic, at, Destination::Any, None, request).await?;
-    Ok(lacks)
+    let reply = ask_replicas(service, topic, at, Destination::Any, prefer, request).await;
+    reply.map_or(topic.entry.config.compact, |(lacks, _)| lacks)
 }
 
 impl Operation for LacksTombstones {
@@ -139,21 +143,19 @@ impl Operation for LacksTombstones {
             return Ok(false);
         }
 
-        // What compaction leaves of removed records has the time of the oldest.
+        // No replica removes a tombstone before this one has compacted past it (C1).
         let store = &service.store;
-        let _turn = store.background_turn().await;
-        let batches = store.read(partition, from, from + 1, 1).await;
-        let batches = batches.map_err(|error| unreadable(&error))?;
-        if batches
-            .iter()
-            .all(|batch| batch.base_timestamp_ms() > expired_ms)
-        {
+        let end = store.compacted_end(partition).await;
+        if end.map_err(|error| unreadable(&error))? <= from {
             return Ok(false);
         }
 
-        // No replica removes a tombstone before this one has compacted past it (C1).
-        let ends = store.compacted_ends(vec![partition]).await;
-        let ends = ends.map_err(|error| unreadable(&error))?;
-        Ok(ends.iter().any(|(_, end)| from < *end))
+        // What compaction leaves of removed records has the time of the oldest.
+        let _turn = store.background_turn().await;
+        let batches = store.read(partition, from, from + 1, 1).await;
+        let batches = batches.map_err(|error| unreadable(&error))?;
+        Ok(batches
+            .iter()
+            .any(|batch| batch.base_timestamp_ms() <= expired_ms))
     }
 }

@@ -6,8 +6,10 @@ use crate::service::context::SYSTEM;
 use crate::service::error::ServiceResult;
 use crate::service::read::fetch::{Cursor, Reading};
 use crate::service::read::page::Page;
+use crate::service::read::stream::gaps::may_lack_tombstones;
 use crate::service::topics::Topic;
 use pubsub_core::access::GrantSpecs;
+use pubsub_core::feature::Feature;
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::tail::Entry;
 use std::ops::{ControlFlow, Range};
@@ -285,6 +287,13 @@ async fn load(
             topic: topic.id,
             partition,
         };
+
+        let first = Cursor::new(at, offsets.start);
+        if service.all_support(Feature::TombstoneChecks)
+            && may_lack_tombstones(service, topic, first, None).await
+        {
+            return false;
+        }
 
         let reading = reading(service, topic);
         let read = read_range(reading, at, offsets.clone(), room, shared.encode);
