@@ -53,7 +53,7 @@ pub struct Fetch {
     /// If set, the replica may replace the records of other keys with a
     /// [placeholder](crate::search::placeholder). Brokers before 0.5.0 ignore this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub keys: Option<Box<Keys>>,
+    pub keys: Option<Keys>,
 }
 
 impl Fetch {

@@ -11,24 +11,30 @@ pub mod written;
 use crate::filter::Filter;
 use crate::ids::{LeaderEpoch, Offset};
 use crate::record::{Batch, BatchBuilder, Record, ValueKind};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use siphasher::sip::SipHasher13;
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::Arc;
 
 /// How many lengths of prefixes a search tells apart. Each one adds a hash per record to a summary.
 const PREFIX_LENGTHS_MAX: usize = 4;
 
 /// The keys and key prefixes of a filter. If there are none, every record matches.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(from = "KeyLists", into = "KeyLists")]
-pub struct Keys(Filter);
+#[derive(Clone, Debug, Deserialize)]
+#[serde(from = "KeyLists")]
+pub struct Keys(Arc<Filter>);
 
 type KeyLists = (BTreeSet<String>, BTreeSet<String>);
 
 impl Keys {
     pub fn of(filter: &Filter) -> Self {
         (filter.keys.clone(), filter.key_prefixes.clone()).into()
+    }
+
+    /// Returns the number of whole keys.
+    pub fn count(&self) -> u64 {
+        self.0.keys.len() as u64
     }
 
     pub fn matches(&self, record: &Record<'_>) -> bool {
@@ -58,13 +64,13 @@ impl From<KeyLists> for Keys {
     fn from(lists: KeyLists) -> Self {
         let mut filter = Filter::default();
         (filter.keys, filter.key_prefixes) = lists;
-        Self(filter)
+        Self(filter.into())
     }
 }
 
-impl From<Keys> for KeyLists {
-    fn from(Keys(filter): Keys) -> Self {
-        (filter.keys, filter.key_prefixes)
+impl Serialize for Keys {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (&self.0.keys, &self.0.key_prefixes).serialize(serializer)
     }
 }
 

@@ -124,7 +124,11 @@ impl Searcher<'_> {
     async fn run(&mut self, history: Option<(i64, u64)>) -> Result<(), StoreError> {
         let (store, partition) = (self.store, self.wanted.partition);
         let hasher = store.key_index.short_hasher(partition.topic);
-        let keys = self.wanted.keys.hashed(hasher);
+        // Reading a few records costs less than looking up many keys.
+        let Range { start, end } = self.found.left.offsets;
+        let is_long =
+            end.saturating_sub(start) >= self.wanted.keys.count().min(UNSHARED_OFFSETS_MAX);
+        let keys = is_long.then(|| self.wanted.keys.hashed(hasher)).flatten();
 
         while let Some(next) = self.found.left.next() {
             let history = history.filter(|_| store.history(partition) == history);

@@ -232,7 +232,7 @@ pub struct LookUp {
 pub struct ReadLast {
     pub partition: TopicPartition,
     pub end: Offset,
-    pub keys: Box<Keys>,
+    pub keys: Keys,
     pub records_max: u64,
     pub bytes_max: usize,
 }

@@ -96,13 +96,14 @@ impl LastRecords<'_> {
                 .reserve(cx.connection.as_ref(), batch_bytes, self.bytes_max, until);
         let (lease, bytes_max) = reserved.await.ok_or_else(no_memory)?;
 
+        let keys = Keys::of(self.filter);
         let mut history = History::new(offsets, self.count, bytes_max);
         let until = Instant::now() + SEARCH_FOR;
         while let Some(next @ (partition, ..)) = history.next_search() {
             if history.has_progress() && !self.may_continue(until).await {
                 break;
             }
-            self.search(&mut history, next, watermarks[&partition].replica)
+            self.search(&mut history, &keys, next, watermarks[&partition].replica)
                 .await?;
         }
 
@@ -177,6 +178,7 @@ impl LastRecords<'_> {
     async fn search(
         self,
         history: &mut History,
+        keys: &Keys,
         (partition, end, count): (u32, Offset, usize),
         replica: BrokerId,
     ) -> ServiceResult<()> {
@@ -196,7 +198,7 @@ impl LastRecords<'_> {
         let request = ReadLast {
             partition: at,
             end,
-            keys: Box::new(Keys::of(filter)),
+            keys: keys.clone(),
             records_max: count as u64,
             bytes_max: SEARCH_BYTES_MIN.max(SEARCH_BYTES / topic.entry.partitions.len()),
         };

@@ -586,7 +586,7 @@ impl Reading<'_> {
             // Do not ask the leader for its latest high watermark again if an earlier watermark
             // request already did.
             newest: self.newest && probed_replica.is_none(),
-            keys: self.keys.map(Keys::of).map(Box::new),
+            keys: self.keys.map(Keys::of),
             ..self.watermarks_request(slots, &share, Slot::next_offset)
         };
         let fetched = fetch_at(self.service, share.replica, fetch, patience).await;
