@@ -292,3 +292,10 @@ def test_a_stream_logs_a_gap(client, name, caplog):
     with client.stream(name, last=1, last_event_id="0:5@abc.1") as stream:
         assert next(iter(stream)).value == "two"
     assert "may have missed records (replaced)" in caplog.text
+
+
+def test_a_token_with_thousands_of_keys_reads_and_streams(cluster, client, name):
+    create(client, name, NewRecord("hello", key="room/7"))
+    issued = client.end_user_token(name, "ann", key=["room/7", *(f"room/{uuid.uuid4()}" for _ in range(4000))])
+    with Client(cluster.urls, token=issued.token) as user, user.stream(name, last=1) as stream:
+        assert user.history(name).records[0].value == next(iter(stream)).value == "hello"

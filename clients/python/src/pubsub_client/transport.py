@@ -42,6 +42,8 @@ _LOG = logging.getLogger("pubsub_client")
 #: After so many seconds without success the caller is told why it waits. Elections take less.
 _SILENCE_MAX = 5.0
 _FOREIGN_TEXT_MAX = 200
+#: A longer token for an end user goes into the body, because proxies limit the size of headers.
+_HEADER_TOKEN_MAX = 4_096
 #: How much less than this client a broker waits, in seconds, and how long it does at most.
 _ANSWER_WAY = 1.0
 _TIMEOUT_MAX = 60.0
@@ -452,8 +454,14 @@ class Transport:
         if request.body is not None:
             headers["content-type"] = "application/json"
             body = request.body if isinstance(request.body, bytes) else to_json(request.body)
+
+        method, token = request.method, headers.get("authorization", "").partition(" ")[2]
+        if method == "GET" and token.startswith("pste_") and len(token) > _HEADER_TOKEN_MAX:
+            del headers["authorization"]
+            headers["content-type"] = "application/vnd.pubsub.token"
+            method, body = "POST", token.encode()
         return Try(
-            request.method,
+            method,
             f"{broker}{request.path}",
             query_of(query),
             headers,
