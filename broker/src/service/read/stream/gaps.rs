@@ -4,7 +4,7 @@
 
 use super::Follower;
 use super::lanes::Gap;
-use crate::clock::wall_ms;
+use crate::clock::trusted_ms;
 use crate::service::Service;
 use crate::service::error::{ServiceResult, unreadable};
 use crate::service::read::fetch::rotation::Filled;
@@ -122,7 +122,7 @@ pub(in crate::service::read) async fn may_lack_tombstones(
     let request = LacksTombstones {
         partition: at,
         from,
-        expired_ms: wall_ms().saturating_sub(safe_age_ms(topic)),
+        expired_ms: trusted_ms().saturating_sub(safe_age_ms(topic)),
     };
     let reply = ask_replicas(service, topic, at, Destination::Any, prefer, request).await;
     reply.map_or(topic.entry.config.compact, |(lacks, _)| lacks)
