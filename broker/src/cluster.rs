@@ -14,6 +14,7 @@ pub(crate) mod groups;
 pub(crate) mod handover;
 pub(crate) mod health;
 pub(crate) mod leave;
+pub(crate) mod losses;
 mod readiness;
 pub(crate) mod replicas;
 pub(crate) mod time_search;

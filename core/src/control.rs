@@ -50,7 +50,7 @@ mod voters;
 
 pub use bootstrap::BootstrapObstacle;
 pub use catch_up::CatchUp;
-pub use event::{Event, IsrCause};
+pub use event::{Event, IsrCause, unclean_elections};
 pub use extras::Extras;
 pub use machine::Control;
 pub use mirroring::mirrored_config;

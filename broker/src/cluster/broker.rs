@@ -7,6 +7,7 @@ use pubsub_core::feature::Feature;
 
 use crate::cluster::groups::GroupsHandle;
 use crate::cluster::health::HealthHandle;
+use crate::cluster::losses::Losses;
 use crate::cluster::replicas::{OnlyIf, ReplicasHandle};
 use crate::cluster::watermarks::Ends;
 use crate::metrics::Metrics;
@@ -166,6 +167,10 @@ impl Broker {
     /// Returns a watch on [`Broker::image`].
     pub fn images(&self) -> watch::Receiver<Option<Arc<Image>>> {
         self.inner.control.images.clone()
+    }
+
+    pub(crate) fn losses(&self) -> watch::Receiver<Arc<Losses>> {
+        self.inner.control.losses.clone()
     }
 
     /// Returns the status of the control plane.

@@ -9,6 +9,7 @@ mod sender;
 
 use crate::cluster::event_log::{Line, News};
 use crate::cluster::gate::PauseRequest;
+use crate::cluster::losses::Losses;
 use crate::cluster::watchdog::WriteCounts;
 use crate::peer::endpoints::Endpoints;
 use crate::peer::rpc::PeerClient;
@@ -68,6 +69,8 @@ pub(crate) struct ControlHandle {
     pub(crate) inbox: mpsc::Sender<ToControl>,
     pub(crate) status: watch::Receiver<Status>,
     pub(crate) images: watch::Receiver<Option<Arc<Image>>>,
+    /// Changes before the image that causes a loss is published.
+    pub(crate) losses: watch::Receiver<Arc<Losses>>,
     pub(crate) cluster: watch::Receiver<Option<ClusterId>>,
     /// The gossip state, for display only. It is updated every second.
     pub(crate) gossip: watch::Receiver<Vec<serde_json::Value>>,
@@ -148,6 +151,7 @@ pub(crate) struct ControlTask {
     to_self: mpsc::Sender<ToControl>,
     status: watch::Sender<Status>,
     images: watch::Sender<Option<Arc<Image>>>,
+    losses: watch::Sender<Arc<Losses>>,
     cluster: watch::Sender<Option<ClusterId>>,
     gossip: watch::Sender<Vec<serde_json::Value>>,
     events: watch::Sender<u64>,
@@ -191,6 +195,7 @@ pub(crate) fn task(parts: ControlParts) -> (ControlTask, ControlHandle) {
     let (to_self, inbox) = mpsc::channel(INBOX_MAX);
     let (status, status_seen) = watch::channel(parts.machine.status(0));
     let (images, images_seen) = watch::channel(None);
+    let (losses, losses_seen) = watch::channel(Arc::default());
     let (cluster, cluster_seen) = watch::channel(parts.hard.cluster_id);
     let (gossip, gossip_seen) = watch::channel(vec![]);
     let (events, events_seen) = watch::channel(0);
@@ -198,6 +203,7 @@ pub(crate) fn task(parts: ControlParts) -> (ControlTask, ControlHandle) {
         inbox: to_self.clone(),
         status: status_seen,
         images: images_seen,
+        losses: losses_seen,
         cluster: cluster_seen,
         gossip: gossip_seen,
         events: events_seen,
@@ -210,6 +216,7 @@ pub(crate) fn task(parts: ControlParts) -> (ControlTask, ControlHandle) {
         to_self,
         status,
         images,
+        losses,
         cluster,
         gossip,
         events,
@@ -366,6 +373,11 @@ impl ControlTask {
             Action::Send { to, message } => self.send(to, message),
             Action::Apply(image) => {
                 self.parts.endpoints.learn_image(&image);
+                let before = self.images.borrow().clone();
+                let losses = self.losses.borrow().after(before.as_deref(), &image);
+                if let Some(losses) = losses {
+                    self.losses.send_replace(Arc::new(losses));
+                }
                 self.images.send_replace(Some(image));
             }
             Action::Reply { ticket, result } => {

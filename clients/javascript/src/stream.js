@@ -459,7 +459,9 @@ export class Stream {
     }
 
     const record = fromWire(this.#hasSelector ? data.topic : this.#topic, data);
-    if (this.#isMinimal && message.id === undefined && this.#lastEventId) this.#lastEventId += `~${data.partition}:${data.offset}`;
+    if (this.#isMinimal && message.id === undefined && this.#lastEventId) {
+      this.#lastEventId += `~${data.partition}:${data.offset}~${data.ts_ms}`;
+    }
     if (this.#hasSelector && this.#member.isNamed) this.#noteSource(record, data.topic_id);
     if (this.#member.isNamed) this.#handed.set(keyOf(record), this.#positionOf(record));
     spansOf(this.#transport, record.topic, this.#options.group)?.receive([record]);

@@ -189,6 +189,24 @@ pub(super) fn differences(old: &Image, new: &Image) -> Vec<Event> {
     events
 }
 
+/// Returns the topics in which a replica that was outside the ISR has become a leader.
+pub fn unclean_elections(old: &Image, new: &Image) -> Vec<TopicId> {
+    let has_one = |(id, entry): &(&TopicId, &Arc<TopicEntry>)| {
+        let changed = old.topics.get(*id).filter(|it| !Arc::ptr_eq(it, entry));
+        let before = changed.into_iter().flat_map(|it| &it.partitions);
+        before
+            .zip(&entry.partitions)
+            .any(|(before, now)| is_unclean_election(before, now))
+    };
+    let topics = new.topics.iter().filter(has_one);
+    topics.map(|(id, _)| *id).collect()
+}
+
+fn is_unclean_election(before: &PartitionEntry, now: &PartitionEntry) -> bool {
+    let is_outsider = |leader| !before.isr.contains(&leader);
+    now.leader_epoch != before.leader_epoch && now.leader.is_some_and(is_outsider)
+}
+
 fn broker_events(
     broker: BrokerId,
     before: Option<&BrokerEntry>,
@@ -342,11 +360,7 @@ fn isr_cause(
     now: &PartitionEntry,
     left: Option<BrokerId>,
 ) -> IsrCause {
-    let changed_leader = now.leader_epoch != before.leader_epoch;
-    if now
-        .leader
-        .is_some_and(|leader| changed_leader && !before.isr.contains(&leader))
-    {
+    if is_unclean_election(before, now) {
         return IsrCause::UncleanElection;
     }
     let Some(left) = left else {

@@ -18,7 +18,7 @@
 mod event_id;
 pub mod order;
 
-pub use event_id::{EventId, IdForm, packed_id};
+pub use event_id::{EventId, IdForm, append_time, packed_id};
 
 use super::Held;
 use crate::ids::{Offset, TopicId};

@@ -1,5 +1,6 @@
 //! `GET /topics/{topic}/records?last=N`: the newest records of all partitions.
 
+use crate::clock::trusted_ms;
 use crate::http::read::json::{Layout, write_record, write_value};
 use crate::http::serve::leased::leased;
 use crate::http::serve::{App, Call};
@@ -7,7 +8,7 @@ use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::read::history::{HistoryPage, LastRecords, Offsets};
 use crate::service::topics::Topic;
 use axum::response::Response;
-use pubsub_core::group::stream::{EventId, packed_id};
+use pubsub_core::group::stream::{EventId, append_time, packed_id};
 use pubsub_core::wire::error::ProblemCode;
 
 pub(super) async fn read(app: &App, name: &str, call: Call) -> ServiceResult<Response> {
@@ -81,7 +82,9 @@ fn write(topic: &Topic, page: &HistoryPage, is_newest: bool) -> Vec<u8> {
     }
     if is_newest {
         out.extend_from_slice(b",\"last_event_id\":");
-        write_value(&mut out, packed_id(of, &page.ends));
+        let mut id = packed_id(of, &page.ends);
+        append_time(&mut id, trusted_ms());
+        write_value(&mut out, id);
     }
     out.push(b'}');
     out

@@ -11,6 +11,7 @@ mod from_log;
 pub(super) mod gaps;
 pub(crate) mod lanes;
 mod member;
+mod overwritten;
 
 use crate::service::Service;
 use crate::service::context::Context;
@@ -28,6 +29,7 @@ use at_tail::AtTail;
 use format::{Format, Ids};
 use from_log::LastRead;
 use lanes::{Gap, Lane, Lanes};
+use overwritten::KnownLosses;
 use pubsub_core::feature::Feature;
 use pubsub_core::filter::Filter;
 use pubsub_core::group::Reader;
@@ -122,6 +124,7 @@ pub(crate) struct Follower {
     subscribe_at: Instant,
     last_read: LastRead,
     order: TimeOrder,
+    losses: KnownLosses,
     /// Whether the client has had an id, on this connection or an earlier one.
     has_started: bool,
     renew_at: Instant,
@@ -151,10 +154,11 @@ impl Follower {
             source,
             Source::Topic(_, Some(_)) | Source::Selector(_, Some(_))
         );
+        let losses = KnownLosses::new(&service);
         let mut lanes = match source {
             Source::Topic(topic, resumed) => {
                 cx.may_consume(topic.name.as_str(), wanted.who.reader.group())?;
-                open_topic(&service, &cx, topic, resumed, &wanted).await?
+                open_topic(&service, &cx, topic, resumed, &wanted, &losses).await?
             }
             Source::Selector(selector, resumed) => {
                 select_first(&service, &cx, selector, resumed, &wanted).await?
@@ -176,6 +180,7 @@ impl Follower {
             subscribe_at: now,
             last_read: LastRead::None,
             order: TimeOrder::default(),
+            losses,
             has_started,
             renew_at: now,
             commit_at: now,
@@ -244,13 +249,15 @@ impl Follower {
         }
         self.authorize()?;
 
-        if self.at_tail.is_none() {
-            return Box::pin(self.next_from_log()).await.map(Some);
-        }
-        if self.is_control_due() {
-            return self.control().map(Some);
-        }
-        self.next_from_tails().await.map(Some)
+        let event = if self.at_tail.is_none() {
+            Box::pin(self.next_from_log()).await?
+        } else if self.is_control_due() {
+            self.control()?
+        } else {
+            self.next_from_tails().await?
+        };
+        self.losses.announce_new(&mut self.lanes);
+        Ok(Some(event))
     }
 
     fn authorize(&self) -> ServiceResult<()> {
@@ -335,12 +342,20 @@ async fn open_topic(
     topic: Topic,
     resumed: Option<EventId>,
     wanted: &StreamOptions,
+    losses: &KnownLosses,
 ) -> ServiceResult<Lanes> {
     let is_new = resumed.is_none();
     if is_new {
         check_start(service, &topic, wanted).await?;
     }
+    let is_overwritten = match &resumed {
+        Some(id) => Box::pin(losses.affect(service, &topic, id)).await,
+        None => false,
+    };
     let mut lanes = Lanes::of_topic(topic, resumed, wanted);
+    if is_overwritten {
+        lanes.note_gap(0, Gap::Truncated);
+    }
 
     let is_replaced = lanes.gaps.iter().any(|(_, gap)| *gap == Gap::Replaced);
     if let Some(count) = wanted.last.filter(|_| is_new || is_replaced) {

@@ -178,7 +178,7 @@ class StreamCore:
             self._note_topic_id(topic, data["topic_id"])
         record = selected_record(data, data["topic_id"]) if self._is_selector else Record.of(topic, data)
         if self._is_minimal and message.id is None and self.last_event_id:
-            self.last_event_id += f"~{record.partition}:{record.offset}"
+            self.last_event_id += f"~{record.partition}:{record.offset}~{data['ts_ms']}"
         if self._member.name is not None:
             self._handed[topic, record.partition] = record.offset
         self.errors.reset()

@@ -1,8 +1,9 @@
 //! The ids of a stream's events.
 //!
 //! An id is `OFFSETS@MARK.PARTITIONS`, in which everything after the offsets is optional. They are
-//! either listed as `partition:offset,…`, or packed. A client may append `~partition:offset` for
-//! each record that it has received since.
+//! either listed as `partition:offset,…`, or packed. A packed id is followed by `~TIME`, in
+//! milliseconds since 1970. A client may append `~partition:offset~time` for each record that it has
+//! received since.
 
 use crate::ids::{Offset, TopicId};
 use crate::limits::PARTITIONS_MAX;
@@ -37,6 +38,8 @@ pub struct EventId {
     mark: Option<u32>,
     /// The topic's partition count when the client started streaming, if the event id includes it.
     partitions: Option<u32>,
+    /// The latest time in the id. The client has passed no record that is newer.
+    written_ms: Option<i64>,
 }
 
 impl EventId {
@@ -64,8 +67,12 @@ impl EventId {
             Some(packed) => unpack(packed)?,
             None => places.split(',').map(place).collect::<Option<_>>()?,
         };
-        for pair in appended {
-            places.extend([place(pair)?]);
+        let mut written_ms = None;
+        for item in appended {
+            match item.parse() {
+                Ok(ms) => written_ms = written_ms.max(Some(ms)),
+                Err(_) => places.extend([place(item)?]),
+            }
         }
 
         let is_valid = places
@@ -75,7 +82,13 @@ impl EventId {
             places,
             mark,
             partitions,
+            written_ms,
         })
+    }
+
+    /// Returns a time after which none of the records that the client has passed was appended.
+    pub fn written_ms(&self) -> Option<i64> {
+        self.written_ms
     }
 
     /// If the id belongs to the source of the promoted mirror `topic`, makes it an id of `topic`.
@@ -179,6 +192,11 @@ pub fn packed_id(of: (TopicId, u32), next: &BTreeMap<u32, Offset>) -> String {
     id
 }
 
+/// Appends the current time to a packed id. See [`EventId::written_ms`].
+pub fn append_time(id: &mut String, now_ms: i64) {
+    write!(id, "~{now_ms}").expect("text can be written to memory");
+}
+
 fn pack(out: &mut String, offsets: impl Iterator<Item = (u32, i64)>) {
     out.push(PACKED);
     let mut previous = 0;
@@ -267,6 +285,8 @@ mod tests {
             EventId::parse("pKC@abc.2~1:9~2:0"),
             EventId::parse("0:5,1:9,2:0@abc.2")
         );
+        let timed = EventId::parse("pKC@abc.2~70~1:9~90~2:0~80").unwrap();
+        assert_eq!(timed.written_ms(), Some(90));
         for text in ["p", "pK_", "pF", "p*", "pK~", "pK~0:-2", "p______________B"] {
             assert_eq!(EventId::parse(text), None, "{text}");
         }

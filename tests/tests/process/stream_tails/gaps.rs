@@ -1,6 +1,8 @@
 //! A stream that may have missed records says so (F3).
 
 use super::*;
+use pubsub_tests::cluster::ids_of;
+use std::sync::Arc;
 
 /// Checks that a gap comes before any record. Returns the client's id at that moment.
 async fn expect_gap(stream: &mut EventStream, reason: &str) -> String {
@@ -172,4 +174,53 @@ async fn a_stalled_stream_learns_of_a_purge_in_a_partition_that_it_never_read() 
 
     let gap = stream.next_of("gap", scaled(TIMEOUT)).await.unwrap();
     assert_eq!(gap.data["reason"], "deleted");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restart_is_no_gap_but_a_restored_volume_is_one_although_the_log_has_grown() {
+    let it = Fixture::new(1).await;
+    let restart_with = async |change: fn(&Cluster, u32) -> anyhow::Result<()>| {
+        it.cluster.kill9(1);
+        change(&it.cluster, 1).unwrap();
+        it.cluster.start_broker(1);
+        it.cluster.wait_ready().await;
+    };
+    it.topic.publish(1, "kept").await;
+    let kept = id_at_end(&it).await;
+    restart_with(Cluster::copy_volume).await;
+    it.topic.publish(1, "lost").await;
+    let lost = id_at_end(&it).await;
+    restart_with(Cluster::roll_volume_back).await;
+    it.publish(vec![json!({"value": "new"}); 2]).await;
+
+    expect_gap(&mut it.open("", &lost).await, "truncated").await;
+    let first = it.open("", &kept).await.next(scaled(TIMEOUT)).await;
+    assert_ne!(first.unwrap().unwrap().kind, "gap");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unclean_election_is_a_gap_for_open_and_for_resumed_streams() {
+    let _alone = alone().await;
+    let cluster = Arc::new(Cluster::ready(Settings::default()).await);
+    let settings = "rf=2&min_isr=1&owner_id=1&unclean_election=true&wait=ready";
+    let topic = Topic::create(&cluster, 1, "unclean", settings).await;
+    let replicas = ids_of(&topic.replicas(1).await.unwrap()["isr"]);
+    let behind = replicas.into_iter().find(|id| *id != 1).unwrap();
+    let watcher = 5 - behind;
+
+    cluster.kill9(behind);
+    topic.wait_isr(watcher, &[1]).await;
+    topic.publish(watcher, "lost").await;
+    let url = topic.url(watcher, "stream?format=compact");
+    let mut open = EventStream::open(&url, "").await.unwrap();
+    let id = open.next_of("record", scaled(TIMEOUT)).await.unwrap().id;
+
+    cluster.kill9(1);
+    cluster.start_broker(behind);
+    let gap = open.next_of("gap", scaled(3 * TIMEOUT)).await.unwrap();
+    assert_eq!(gap.data["reason"], "truncated");
+
+    topic.publish(watcher, "new").await;
+    let mut resumed = EventStream::open(&url, &id).await.unwrap();
+    expect_gap(&mut resumed, "truncated").await;
 }

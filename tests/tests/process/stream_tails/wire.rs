@@ -8,7 +8,7 @@ async fn a_compact_stream_has_an_id_at_once_and_resumes_from_it() {
     let query = "format=compact&from=latest&key=ann";
     let mut stream = it.open(query, "").await;
     let start = stream.next(scaled(TIMEOUT)).await.unwrap().unwrap();
-    assert!(start.kind == "start" && start.id.len() < 70, "{start:?}");
+    assert!(start.kind == "start" && start.id.len() < 80, "{start:?}");
     let control = stream.next_of("control", scaled(TIMEOUT)).await.unwrap();
     assert_eq!(control.data, json!({"lag": 0}));
 

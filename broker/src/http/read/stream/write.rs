@@ -37,6 +37,7 @@ pub(super) fn retry_ms(open_streams: usize) -> usize {
 fn write_id(out: &mut Vec<u8>, lanes: &mut Lanes) {
     let mut id = String::with_capacity(64);
     lanes.write_id(&mut id);
+    lanes.ids.prepare(&mut id);
 
     // An empty id resets the client's last event id. That is right only for a stream of a selector,
     // whose position has then outgrown the id.
@@ -45,7 +46,6 @@ fn write_id(out: &mut Vec<u8>, lanes: &mut Lanes) {
         out.extend_from_slice(id.as_bytes());
         out.push(b'\n');
     }
-    lanes.ids.note_sent(id);
 }
 
 /// Encodes one event of type `kind` for each item of `data`. The first has the stream's id. If there

@@ -1,6 +1,7 @@
 //! Decides which events of a stream carry an id, and in which form.
 
-use pubsub_core::group::stream::IdForm;
+use crate::clock::trusted_ms;
+use pubsub_core::group::stream::{IdForm, append_time};
 
 /// The bytes of ids that a short `control` event carries on average.
 const ID_BYTES_PER_CONTROL: usize = 50;
@@ -24,7 +25,7 @@ pub(crate) struct Ids {
     pub(crate) format: Format,
     /// Whether any broker could resume this stream from a packed id with appended records.
     can_pack: bool,
-    /// The last id that was sent, unless the format is [`Format::Full`].
+    /// The last id that was sent, without its time, unless the format is [`Format::Full`].
     sent: String,
     records_without: u32,
     controls_without: usize,
@@ -47,11 +48,17 @@ impl Ids {
         }
     }
 
-    pub(crate) fn note_sent(&mut self, id: String) {
-        if self.format != Format::Full {
-            self.sent = id;
-            self.records_without = 0;
-            self.controls_without = 0;
+    /// Notes that an id is about to be sent, and adds the time to a packed one.
+    pub(crate) fn prepare(&mut self, id: &mut String) {
+        if self.format == Format::Full {
+            return;
+        }
+        self.sent.clone_from(id);
+        self.records_without = 0;
+        self.controls_without = 0;
+
+        if self.can_pack && !id.is_empty() {
+            append_time(id, trusted_ms());
         }
     }
 

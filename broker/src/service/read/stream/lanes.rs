@@ -28,7 +28,7 @@ pub(crate) enum Gap {
     Deleted,
     /// Tombstones that the stream had not reached may have expired.
     Compacted,
-    /// The log lacks offsets that the stream had passed.
+    /// The log may have lost records that the stream had passed.
     Truncated,
     /// The topic was recreated or restored, or a selector has lost it.
     Replaced,
