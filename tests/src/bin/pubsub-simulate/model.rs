@@ -8,6 +8,7 @@ mod caller;
 mod choices;
 mod concurrent;
 mod faults;
+mod followers;
 mod grants;
 mod groups;
 mod jobs;

@@ -7,7 +7,6 @@ use super::record::{Headers, Key, Payload, Sample};
 use super::run::{Run, TOPICS};
 use super::settings::HUGE_BYTES_MAX;
 use super::state::{Position, Queue, Topic};
-use super::subscriptions::Followers;
 use anyhow::{Context, Result, ensure};
 use pubsub_core::kafka::Api;
 use pubsub_tests::cluster::await_condition::scaled;
@@ -518,8 +517,8 @@ impl Run {
         let manifest = std::fs::read(format!("{backup}/manifest.json"))?;
         let manifest: serde_json::Value = serde_json::from_slice(&manifest)?;
         let saves_growth = manifest["version"].as_u64() >= Some(6);
-        self.followers = Followers::default();
         for topic in existing {
+            self.followers.forget(topic);
             self.await_metadata(topic).await?;
             self.topics[topic].grown &= saves_growth;
             self.restored(topic);

@@ -126,7 +126,7 @@ pub(super) enum Action {
     Poll,
     /// Reads and streams the topic with filters, and with a token for an end user.
     ReadFiltered,
-    /// Continues the polls and streams of a pattern that matches both topics.
+    /// Continues the polls and streams of a pattern that matches both topics, and the streams of each.
     FollowSelector,
     /// Publishes a record while streams are open, which must deliver it.
     StreamLive {

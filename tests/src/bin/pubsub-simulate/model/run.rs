@@ -2,13 +2,13 @@
 
 use super::caller::Caller;
 use super::concurrent::Clients;
+use super::followers::Followers;
 use super::logs::Logs;
 use super::mirroring::unmirrored_count;
 use super::operation::{Action, Ending, Operation, Protocol};
 use super::plan::{Plan, Setup};
 use super::record::Expected;
 use super::state::{Queue, Topic};
-use super::subscriptions::Followers;
 use super::transactions::Transaction;
 use super::volumes::Snapshot;
 use anyhow::{Context, Result};

@@ -2,17 +2,16 @@
 //! scripted sequence that combines them with recreated topics, added partitions and a purge.
 
 use super::caller::until;
+use super::followers::{Reader, Wanted};
 use super::operation::{Action, Ending, Operation, Protocol};
-use super::record::{Expected, Headers, Key, Payload, Sample};
+use super::record::{Headers, Key, Payload, Sample};
 use super::run::{Run, TOPICS};
-use super::state::{Position, position_of};
 use anyhow::{Context, Result, ensure};
 use pubsub_tests::cluster::await_condition::scaled;
 use pubsub_tests::http::items;
 use pubsub_tests::kafka::transactions::Version;
-use pubsub_tests::sse::EventStream;
+use pubsub_tests::sse::{Event, EventStream};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -83,159 +82,6 @@ pub(super) fn script() -> Vec<Operation> {
         .collect()
 }
 
-/// The records that a reader wants.
-#[derive(Clone, Copy, Debug)]
-enum Wanted {
-    All,
-    Key,
-    Header,
-}
-
-impl Wanted {
-    fn query(self) -> &'static str {
-        match self {
-            Self::All => "",
-            Self::Key => "&key_prefix=ke",
-            Self::Header => "&filter=header:trace=7",
-        }
-    }
-
-    fn matches(self, record: &Expected) -> bool {
-        match self {
-            Self::All => true,
-            Self::Key => record.http["key"] == "key",
-            Self::Header => record.http["headers"]["trace"] == "7",
-        }
-    }
-}
-
-/// A reader without stored offsets.
-struct Reader {
-    wanted: Wanted,
-    /// The next offset, by topic and partition.
-    next: BTreeMap<(usize, usize), usize>,
-    /// The poll's position or the stream's last event id.
-    resume_at: String,
-    /// The log start of each partition when a stream last announced a gap in its topic.
-    excused: BTreeMap<(usize, usize), usize>,
-}
-
-impl Reader {
-    fn new(wanted: Wanted) -> Self {
-        Self {
-            wanted,
-            next: BTreeMap::new(),
-            resume_at: String::new(),
-            excused: BTreeMap::new(),
-        }
-    }
-
-    /// Returns the wanted records of a topic that this reader has not passed yet.
-    fn unread(&self, run: &Run, topic: usize) -> Vec<Position> {
-        let model = &run.topics[topic];
-        let mut positions = model.positions();
-        positions.retain(|&(partition, offset)| {
-            let next = self.next.get(&(topic, partition)).copied();
-            offset >= next.unwrap_or(0) && self.wanted.matches(model.record((partition, offset)))
-        });
-        positions
-    }
-
-    /// Returns the unread records that compaction cannot have removed.
-    fn required(&self, run: &Run, topic: usize) -> Vec<Position> {
-        let mut positions = self.unread(run, topic);
-        positions.retain(|position| !run.topics[topic].record(*position).removable);
-        positions
-    }
-
-    fn expects_more(&self, run: &Run, topics: &[usize]) -> bool {
-        let mut topics = topics.iter();
-        topics.any(|topic| !self.required(run, *topic).is_empty())
-    }
-
-    /// Returns a stream's next record, and notes the gaps before it.
-    async fn next_record(&mut self, run: &Run, stream: &mut EventStream) -> Result<Value> {
-        let until = tokio::time::Instant::now() + scaled(TIMEOUT);
-        loop {
-            let event = stream.next(until - tokio::time::Instant::now()).await?;
-            let event = event.context("the stream ended before a record")?;
-            if event.kind == "record" {
-                return Ok(event.data);
-            }
-
-            for (topic, model) in run.topics.iter().enumerate() {
-                if event.kind == "gap" && event.data["topic"] == model.name {
-                    let logs = model.partitions.iter().enumerate();
-                    self.excused
-                        .extend(logs.map(|(partition, log)| ((topic, partition), log.start)));
-                }
-            }
-        }
-    }
-
-    /// Checks that a stream has announced the deleted records which it passes on the way to `found` (F3).
-    fn check_announced(&self, run: &Run, topic: usize, found: &Value) -> Result<()> {
-        let (partition, _) = position_of(found)?;
-        let Some(next) = self.next.get(&(topic, partition)) else {
-            return Ok(());
-        };
-        let next = self
-            .excused
-            .get(&(topic, partition))
-            .unwrap_or(&0)
-            .max(next);
-        let log = &run.topics[topic].partitions[partition];
-        let missed = (*next..log.start).find(|offset| {
-            let record = &log.records[*offset];
-            record.is_visible() && !record.removable && self.wanted.matches(record)
-        });
-        ensure!(
-            missed.is_none(),
-            "no gap announced the deleted offset {missed:?} before {found}"
-        );
-        Ok(())
-    }
-
-    /// Checks that a record is the next wanted one of its partition.
-    fn receive(&mut self, run: &Run, topic: usize, found: &Value) -> Result<()> {
-        let position = position_of(found)?;
-        let (partition, offset) = position;
-        let place = format!("{}/{partition}@{offset}", run.topics[topic].name);
-        ensure!(
-            self.unread(run, topic).contains(&position),
-            "{place} is repeated, hidden, or not {:?}",
-            self.wanted
-        );
-
-        let mut skipped = self.required(run, topic);
-        skipped.retain(|other| other.0 == partition && other.1 < offset);
-        ensure!(skipped.is_empty(), "{place} came before {skipped:?}");
-
-        let mut expected = run.topics[topic].record(position).clone();
-        expected.learn_time(found);
-        expected.check_http(found).context(place)?;
-        self.next.insert((topic, partition), offset + 1);
-        Ok(())
-    }
-}
-
-/// The readers of a pattern that resume throughout a run. They do not survive a restore.
-#[derive(Default)]
-pub(super) struct Followers {
-    /// Pairs of a poll's reader and a stream's.
-    readers: Vec<[Reader; 2]>,
-}
-
-impl Followers {
-    /// Notes that a topic was recreated, so that the readers must get it from its start.
-    pub(super) fn forget(&mut self, topic: usize) {
-        for reader in self.readers.iter_mut().flatten() {
-            reader.next.retain(|(other, _), _| *other != topic);
-            reader.excused.retain(|(other, _), _| *other != topic);
-        }
-    }
-}
-
 impl Run {
     /// Returns a pattern that matches the run's topics, but not their dead-letter topics.
     pub(super) fn pattern(&self) -> String {
@@ -282,15 +128,12 @@ impl Run {
         Ok(())
     }
 
-    /// Continues the polls and streams of the run's pattern, until they have all records.
+    /// Continues the readers that resume throughout the run, until they have all records.
     pub(super) async fn follow_selector(&mut self) -> Result<()> {
-        let mut readers = std::mem::take(&mut self.followers.readers);
-        if readers.is_empty() {
-            readers.extend([Wanted::All, Wanted::Header].map(|it| [it; 2].map(Reader::new)));
-        }
+        let mut followers = std::mem::take(&mut self.followers);
 
         let topics = Vec::from_iter(0..TOPICS);
-        for [of_poll, of_stream] in &mut readers {
+        for [of_poll, of_stream] in &mut followers.of_pattern {
             let query = format!("topics={}{}", self.pattern(), of_poll.wanted.query());
             self.poll_selector(of_poll, &query, &topics)
                 .await
@@ -299,7 +142,28 @@ impl Run {
                 .await
                 .context("in a stream of a pattern")?;
         }
-        self.followers.readers = readers;
+        for (topic, pages) in followers.pages.iter_mut().enumerate() {
+            for page in pages {
+                let (name, query) = (&self.topics[topic].name, page.wanted.query());
+                let path = format!("/topics/{name}/stream?format=compact{query}");
+                self.stream(page, &path, &[topic])
+                    .await
+                    .context("in the stream of a page")?;
+            }
+        }
+
+        for (reason, situation) in [
+            ("deleted", "a resumed stream has missed deleted records"),
+            ("compacted", "a resumed stream may have missed tombstones"),
+            ("replaced", "a stream resumes in a replaced topic"),
+            (
+                "truncated",
+                "a stream resumes in a log that has lost records",
+            ),
+        ] {
+            self.reach(situation, followers.have_had_gap(reason));
+        }
+        self.followers = followers;
         Ok(())
     }
 
@@ -449,9 +313,9 @@ impl Run {
     ) -> Result<()> {
         let mut reconnections = 0;
         while reader.expects_more(self, topics) {
-            let event = reader.next_record(self, &mut stream).await;
+            let event = next_record_or_gap(&mut stream).await;
             reader.resume_at.clone_from(&stream.last_id);
-            let found = match event {
+            let Event { kind, data, .. } = match event {
                 Err(_) if !self.was_calm && reconnections < RECONNECTIONS_MAX => {
                     reconnections += 1;
                     // A stopping broker ends every stream at once, and says when to come back.
@@ -463,13 +327,31 @@ impl Run {
                 event => event?,
             };
 
+            if kind == "gap" {
+                if reader.note_gap(self, &data) {
+                    stream = self.open_stream(reader, path).await?;
+                }
+                continue;
+            }
+
             let topic = match topics {
                 [only] => *only,
-                _ => self.topic_among(topics, &found)?,
+                _ => self.topic_among(topics, &data)?,
             };
-            reader.check_announced(self, topic, &found)?;
-            reader.receive(self, topic, &found)?;
+            reader.check_announced(self, topic, &data)?;
+            reader.receive(self, topic, &data)?;
         }
         Ok(())
+    }
+}
+
+async fn next_record_or_gap(stream: &mut EventStream) -> Result<Event> {
+    let until = tokio::time::Instant::now() + scaled(TIMEOUT);
+    loop {
+        let event = stream.next(until - tokio::time::Instant::now()).await?;
+        let event = event.context("the stream ended before a record")?;
+        if event.kind == "record" || event.kind == "gap" {
+            return Ok(event);
+        }
     }
 }

@@ -5,7 +5,6 @@ use super::faults::{Congestion, Fault};
 use super::operation::Ending;
 use super::run::{Run, TOPICS};
 use super::state::Topic;
-use super::subscriptions::Followers;
 use super::transactions::Transaction;
 use anyhow::Result;
 use base64::Engine;
@@ -140,11 +139,11 @@ impl Run {
             .while_stopped(&cluster.ids(), |id| cluster.roll_volume_back(id))
             .await?;
 
+        self.followers.roll_back(&self.topics, &topics);
         self.topics = topics;
         self.granted = granted;
         self.transaction = Transaction::default();
         self.receipts.clear();
-        self.followers = Followers::default();
         self.is_rolled_back |= self.is_mirrored;
         self.reach("all volumes are rolled back", true);
         Ok(())

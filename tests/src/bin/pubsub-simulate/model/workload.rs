@@ -5,7 +5,7 @@
 
 use super::choices::{Choices, Choose, Phrase};
 use super::faults::Fault;
-use super::operation::{Action, Protocol, Verdict};
+use super::operation::{Action, Operation, Protocol, Verdict};
 use super::plan::{Plan, Setup};
 use super::record::{Payload, Sample};
 use pubsub_tests::simulation::{Failure, FileCall};
@@ -281,6 +281,11 @@ const COMPACTION: Feature = Feature {
         },
         |c| vec![c.disruption(), c.change_keys(), c.change_keys(), c.wait()],
         |c| {
+            away(c, |c| {
+                vec![c.change_keys(), c.rewrite_key(), c.wait(), c.wait()]
+            })
+        },
+        |c| {
             vec![
                 c.change_keys(),
                 c.rewrite_key(),
@@ -324,6 +329,8 @@ const STREAMS: Feature = Feature {
     enable: |_| {},
     phrases: &[
         |c| vec![c.publish(), c.on(Action::FollowSelector)],
+        |c| away(c, |c| vec![c.publish(), c.purge(), c.disruption()]),
+        |c| away(c, |c| vec![c.disruption(), c.publish(), c.disruption()]),
         |c| vec![c.on(Action::ReadFiltered)],
         |c| {
             vec![c.with(|c| Action::StreamLive {
@@ -333,6 +340,15 @@ const STREAMS: Feature = Feature {
         },
     ],
 };
+
+/// Lets readers catch up before and after some operations.
+fn away(c: &mut Choices, operations: fn(&mut Choices) -> Vec<Operation>) -> Vec<Operation> {
+    let follow = |c: &mut Choices| vec![c.publish(), c.on(Action::FollowSelector)];
+    [follow(c), operations(c), follow(c)]
+        .into_iter()
+        .flatten()
+        .collect()
+}
 
 const LARGE_RECORDS: Feature = Feature {
     weight: 1,
@@ -484,16 +500,25 @@ const SNAPSHOTS: Feature = Feature {
     phrases: &[|c| {
         let mut operations = vec![c.on(Action::Snapshot)];
         operations.extend(c.meanwhile());
-        operations.push(c.on(Action::AwaitMirror));
-        if c.rng.random_ratio(2, 3) {
-            operations.push(c.on(Action::StopMirror));
+        if c.rng.random() {
+            operations.extend(away(c, roll_back));
+        } else {
+            operations.extend(roll_back(c));
         }
-        operations.push(c.on(Action::RollBack));
-        operations.extend(c.client_phrase());
-        operations.extend(c.meanwhile());
         operations
     }],
 };
+
+fn roll_back(c: &mut Choices) -> Vec<Operation> {
+    let mut operations = vec![c.on(Action::AwaitMirror)];
+    if c.rng.random_ratio(2, 3) {
+        operations.push(c.on(Action::StopMirror));
+    }
+    operations.push(c.on(Action::RollBack));
+    operations.extend(c.client_phrase());
+    operations.extend(c.meanwhile());
+    operations
+}
 
 const BACKUPS: Feature = Feature {
     weight: 3,
