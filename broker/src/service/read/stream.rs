@@ -29,7 +29,7 @@ use at_tail::AtTail;
 use format::{Format, Ids};
 use from_log::LastRead;
 use lanes::{Gap, Lane, Lanes};
-use overwritten::KnownLosses;
+use overwritten::{Doubt, KnownLosses};
 use pubsub_core::feature::Feature;
 use pubsub_core::filter::Filter;
 use pubsub_core::group::Reader;
@@ -125,6 +125,7 @@ pub(crate) struct Follower {
     last_read: LastRead,
     order: TimeOrder,
     losses: KnownLosses,
+    doubt: Option<Box<Doubt>>,
     /// Whether the client has had an id, on this connection or an earlier one.
     has_started: bool,
     renew_at: Instant,
@@ -155,10 +156,14 @@ impl Follower {
             Source::Topic(_, Some(_)) | Source::Selector(_, Some(_))
         );
         let losses = KnownLosses::new(&service);
+        let doubt = match &source {
+            Source::Topic(topic, Some(id)) => losses.doubt(topic, id),
+            Source::Topic(_, None) | Source::Selector(..) => None,
+        };
         let mut lanes = match source {
             Source::Topic(topic, resumed) => {
                 cx.may_consume(topic.name.as_str(), wanted.who.reader.group())?;
-                open_topic(&service, &cx, topic, resumed, &wanted, &losses).await?
+                open_topic(&service, &cx, topic, resumed, &wanted, doubt.is_some()).await?
             }
             Source::Selector(selector, resumed) => {
                 select_first(&service, &cx, selector, resumed, &wanted).await?
@@ -169,6 +174,7 @@ impl Follower {
             && wanted.only.is_none()
             && service.all_support(Feature::PackedIds);
         lanes.ids = Ids::new(wanted.format, can_pack);
+        lanes.ids.doubted_ms = doubt.as_ref().map(|doubt| doubt.written_ms);
 
         let now = Instant::now();
         let mut follower = Box::new(Self {
@@ -181,6 +187,7 @@ impl Follower {
             last_read: LastRead::None,
             order: TimeOrder::default(),
             losses,
+            doubt,
             has_started,
             renew_at: now,
             commit_at: now,
@@ -342,20 +349,13 @@ async fn open_topic(
     topic: Topic,
     resumed: Option<EventId>,
     wanted: &StreamOptions,
-    losses: &KnownLosses,
+    is_doubted: bool,
 ) -> ServiceResult<Lanes> {
     let is_new = resumed.is_none();
     if is_new {
         check_start(service, &topic, wanted).await?;
     }
-    let is_overwritten = match &resumed {
-        Some(id) => Box::pin(losses.affect(service, &topic, id)).await,
-        None => false,
-    };
-    let mut lanes = Lanes::of_topic(topic, resumed, wanted);
-    if is_overwritten {
-        lanes.note_gap(0, Gap::Truncated);
-    }
+    let mut lanes = Lanes::of_topic(topic, resumed, wanted, is_doubted);
 
     let is_replaced = lanes.gaps.iter().any(|(_, gap)| *gap == Gap::Replaced);
     if let Some(count) = wanted.last.filter(|_| is_new || is_replaced) {

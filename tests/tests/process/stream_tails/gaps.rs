@@ -8,7 +8,7 @@ use std::sync::Arc;
 async fn expect_gap(stream: &mut EventStream, reason: &str) -> String {
     loop {
         let event = stream.next(scaled(TIMEOUT)).await.unwrap().unwrap();
-        if event.kind != "control" {
+        if !["start", "control"].contains(&&*event.kind) {
             assert_eq!(
                 (&*event.kind, &event.data["reason"]),
                 ("gap", &json!(reason))
@@ -179,23 +179,73 @@ async fn a_stalled_stream_learns_of_a_purge_in_a_partition_that_it_never_read() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restart_is_no_gap_but_a_restored_volume_is_one_although_the_log_has_grown() {
     let it = Fixture::new(1).await;
-    let restart_with = async |change: fn(&Cluster, u32) -> anyhow::Result<()>| {
-        it.cluster.kill9(1);
-        change(&it.cluster, 1).unwrap();
-        it.cluster.start_broker(1);
-        it.cluster.wait_ready().await;
-    };
     it.topic.publish(1, "kept").await;
     let kept = id_at_end(&it).await;
-    restart_with(Cluster::copy_volume).await;
+    restart_with(&it.cluster, Cluster::copy_volume).await;
     it.topic.publish(1, "lost").await;
     let lost = id_at_end(&it).await;
-    restart_with(Cluster::roll_volume_back).await;
+    restart_with(&it.cluster, Cluster::roll_volume_back).await;
     it.publish(vec![json!({"value": "new"}); 2]).await;
 
     expect_gap(&mut it.open("", &lost).await, "truncated").await;
     let first = it.open("", &kept).await.next(scaled(TIMEOUT)).await;
     assert_ne!(first.unwrap().unwrap().kind, "gap");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_partition_that_a_restore_has_undone_is_read_from_its_start_when_it_returns() {
+    let it = Fixture::new(1).await;
+    let grow = async || {
+        it.administer("PATCH", "", json!({"partitions": 2})).await;
+        it.produce(1, &[Record::of("1")]).await;
+    };
+    restart_with(&it.cluster, Cluster::copy_volume).await;
+    grow().await;
+    let lost = id_at_end(&it).await;
+    restart_with(&it.cluster, Cluster::roll_volume_back).await;
+
+    let mut stream = it.open("from=latest", &lost).await;
+    expect_gap(&mut stream, "truncated").await;
+    grow().await;
+    expect_offsets(&mut stream, [0]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_id_stays_in_doubt_while_its_restored_partition_is_unavailable() {
+    let _alone = alone().await;
+    let cluster = Arc::new(Cluster::ready(Settings::default()).await);
+    let topic = Topic::create(&cluster, 1, "doubt", "rf=1&owner_id=1&wait=ready").await;
+    let open = async |id: &str| {
+        let url = topic.url(2, "stream?format=compact");
+        EventStream::open(&url, id).await.unwrap()
+    };
+    restart_with(&cluster, Cluster::copy_volume).await;
+    topic.publish(2, "lost").await;
+    let lost = open("").await.next_of("record", scaled(TIMEOUT)).await;
+    restart_with(&cluster, Cluster::roll_volume_back).await;
+
+    cluster.kill9(1);
+    let mut stream = open(&lost.unwrap().id).await;
+    stream.next_of("control", scaled(TIMEOUT)).await.unwrap();
+    let id = stream.last_id.clone();
+    drop(stream);
+
+    cluster.start_broker(1);
+    cluster.wait_ready().await;
+    topic.publish(2, "new").await;
+    let gap = open(&id).await.next_of("gap", scaled(TIMEOUT)).await;
+    assert_eq!(gap.unwrap().data["reason"], "truncated");
+}
+
+/// Changes all volumes while all brokers are stopped.
+async fn restart_with(cluster: &Cluster, change: fn(&Cluster, u32) -> anyhow::Result<()>) {
+    let ids = cluster.ids();
+    ids.iter().for_each(|id| cluster.kill9(*id));
+    for id in ids {
+        change(cluster, id).unwrap();
+        cluster.start_broker(id);
+    }
+    cluster.wait_ready().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

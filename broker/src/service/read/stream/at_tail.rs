@@ -120,6 +120,7 @@ impl Follower {
             lane.stream.unplaced().is_empty() && is_checked
         };
         if !self.can_use_tails()
+            || self.doubt.is_some()
             || Instant::now() < self.subscribe_at
             || !self.lanes.iter().all(is_ready)
             || self

@@ -25,6 +25,8 @@ pub(crate) struct Ids {
     pub(crate) format: Format,
     /// Whether any broker could resume this stream from a packed id with appended records.
     can_pack: bool,
+    /// The time that ids hold instead of the current one. See `Doubt`.
+    pub(super) doubted_ms: Option<i64>,
     /// The last id that was sent, without its time, unless the format is [`Format::Full`].
     sent: String,
     records_without: u32,
@@ -58,13 +60,14 @@ impl Ids {
         self.controls_without = 0;
 
         if self.can_pack && !id.is_empty() {
-            append_time(id, trusted_ms());
+            append_time(id, self.doubted_ms.unwrap_or_else(trusted_ms));
         }
     }
 
     /// Counts a record, and returns whether it needs an id.
     pub(crate) fn is_due_with_record(&mut self) -> bool {
-        if self.format != Format::Minimal || !self.can_pack || self.sent.is_empty() {
+        let may_append = self.can_pack && !self.sent.is_empty() && self.doubted_ms.is_none();
+        if self.format != Format::Minimal || !may_append {
             return true;
         }
         self.records_without += 1;

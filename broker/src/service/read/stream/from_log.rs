@@ -49,6 +49,10 @@ impl Follower {
         }
 
         self.begin().await;
+        self.verify_resumed_id().await;
+        if !self.lanes.gaps.is_empty() {
+            return Ok(Event::Nothing);
+        }
         if self.is_control_due() {
             return self.control();
         }

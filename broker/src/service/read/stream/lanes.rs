@@ -147,7 +147,13 @@ impl From<Lane> for Lanes {
 }
 
 impl Lanes {
-    pub(super) fn of_topic(topic: Topic, mut id: Option<EventId>, wanted: &StreamOptions) -> Self {
+    /// `is_doubted` says whether the id is from before a possible loss of records.
+    pub(super) fn of_topic(
+        topic: Topic,
+        mut id: Option<EventId>,
+        wanted: &StreamOptions,
+        is_doubted: bool,
+    ) -> Self {
         let mut gap = None;
         if let (Some(id), Some(inherited)) = (&mut id, &topic.entry.mirroring.inherited)
             && id.inherit(topic.id, inherited)
@@ -172,7 +178,16 @@ impl Lanes {
             .last_key_value()
             .filter(|_| alone)
             .map(|(highest, _)| highest.saturating_add(1));
-        let partitions = counted.or(known).unwrap_or(topic.partitions());
+        let mut partitions = counted.or(known).unwrap_or(topic.partitions());
+
+        // A restore can undo added partitions. If they are added again, they have other records.
+        if is_doubted {
+            partitions = partitions.min(topic.partitions());
+            let undone = resumed.split_off(&topic.partitions());
+            if undone.values().any(|last| *last >= 0) {
+                gap = Some(Gap::Truncated);
+            }
+        }
 
         let stream = Stream::new(topic.id, partitions, wanted.commits, resumed);
         let mut lanes = Self::from(Lane::new(topic, stream));

@@ -1,16 +1,23 @@
 //! Finds out whether a stream has passed offsets that other records now have (F3). That happens
 //! after an unclean election, and after a restore of all volumes.
 
+use super::Follower;
 use super::lanes::{Gap, Lanes};
 use crate::cluster::losses::Losses;
 use crate::service::Service;
 use crate::service::context::SYSTEM;
-use crate::service::read::fetch::{Cursor, Reading, WAIT_MAX};
+use crate::service::read::fetch::{Cursor, Reading};
 use crate::service::topics::Topic;
 use pubsub_core::group::stream::EventId;
+use pubsub_core::ids::Offset;
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
+
+/// The pause before a stream tries again to verify its position in an unavailable partition.
+const VERIFY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The losses of which an open stream knows.
 pub(super) struct KnownLosses {
@@ -18,11 +25,35 @@ pub(super) struct KnownLosses {
     current: watch::Receiver<Arc<Losses>>,
 }
 
+/// An id from before a possible loss. Until it is verified, the stream's own ids keep its time, so
+/// that a client which disconnects meanwhile is verified again.
+pub(super) struct Doubt {
+    pub(super) written_ms: i64,
+    /// The id's next offset in each partition that is left to verify.
+    unverified: BTreeMap<u32, Offset>,
+    verify_at: Instant,
+}
+
 impl KnownLosses {
     pub(super) fn new(service: &Service) -> Self {
         let mut current = service.broker.losses();
         let known = Arc::clone(&current.borrow_and_update());
         Self { known, current }
+    }
+
+    pub(super) fn doubt(&self, topic: &Topic, id: &EventId) -> Option<Box<Doubt>> {
+        let written_ms = id.written_ms()?;
+        if written_ms > self.known.last_ms(topic.id) || id.is_foreign_to(topic.id) {
+            return None;
+        }
+
+        let mut unverified = id.next_offsets();
+        unverified.retain(|partition, next| *next > 0 && *partition < topic.partitions());
+        Some(Box::new(Doubt {
+            written_ms,
+            unverified,
+            verify_at: Instant::now(),
+        }))
     }
 
     /// Notes a gap in each topic that has had an unclean election since the last call.
@@ -40,39 +71,39 @@ impl KnownLosses {
         }
         self.known = current;
     }
+}
 
-    /// Returns whether the last record that an id covers may be gone, or is newer than the id, in any
-    /// partition. Only an id from before a possible loss needs these reads.
-    pub(super) async fn affect(&self, service: &Service, topic: &Topic, id: &EventId) -> bool {
-        let is_before_loss = |ms: &i64| *ms <= self.known.last_ms(topic.id);
-        let Some(written_ms) = id.written_ms().filter(is_before_loss) else {
-            return false;
+impl Follower {
+    /// Notes a gap if the last record that a doubted id covers is gone, or is newer than the id.
+    pub(super) async fn verify_resumed_id(&mut self) {
+        let is_due = |doubt: &&mut Box<Doubt>| doubt.verify_at <= Instant::now();
+        let Some(doubt) = self.doubt.as_mut().filter(is_due) else {
+            return;
         };
-        if id.is_foreign_to(topic.id) {
-            return false;
-        }
+        let topics = [self.lanes[0].topic.clone()];
+        let reading = Reading::exact(&self.service, &topics, &SYSTEM);
 
-        let reading = Reading {
-            retry_for: WAIT_MAX,
-            ..Reading::exact(service, std::slice::from_ref(topic), &SYSTEM)
-        };
-        for (partition, next) in id.next_offsets() {
-            let Some(last) = next.checked_sub(1) else {
+        for (partition, next) in doubt.unverified.clone() {
+            let last = Cursor::of_reader(topics[0].id, partition, next - 1, -1);
+            let Ok((page, ..)) = reading.leased_page(last, Instant::now()).await else {
                 continue;
             };
-            let Ok(at) = topic.partition(partition) else {
-                return true;
-            };
-            let read = reading.leased_page(Cursor::new(at, last), Instant::now());
-            let Ok((page, ..)) = read.await else {
-                return true;
-            };
+            doubt.unverified.remove(&partition);
 
-            let mut passed = page.batches.iter().filter(|it| it.base_offset() <= last);
-            if page.log_end <= last || passed.any(|it| it.base_timestamp_ms() > written_ms) {
-                return true;
+            let mut passed = page.batches.iter().filter(|it| it.base_offset() < next);
+            if page.log_end < next || passed.any(|it| it.base_timestamp_ms() > doubt.written_ms) {
+                self.lanes.note_gap(0, Gap::Truncated);
+            }
+            let is_past_end = |(at, from): (u32, Offset)| at == partition && from > page.log_end;
+            if page.log_end < next && self.lanes[0].positions().into_iter().any(is_past_end) {
+                self.lanes[0].stream.truncated_to(partition, page.log_end);
             }
         }
-        false
+
+        doubt.verify_at = Instant::now() + VERIFY_PAUSE;
+        if doubt.unverified.is_empty() {
+            self.doubt = None;
+            self.lanes.ids.doubted_ms = None;
+        }
     }
 }
