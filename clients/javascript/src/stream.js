@@ -132,6 +132,11 @@ export class Stream {
     return listedId(this.#lastEventId);
   }
 
+  /** Like `lastEventId`, but opaque. After a loop over the records, it also detects an unclean election or restored volumes. */
+  get shortEventId() {
+    return this.#lastEventId;
+  }
+
   /** The state of the connection. It is `closed` once a loop over the stream has ended. */
   get state() {
     return this.#state;

@@ -215,6 +215,13 @@ test('a history pages back, and a stream continues it exactly across loops', opt
   }
   assert.deepEqual(stream.lastEventId.match(/(?<=:)-?\d+/g).sort(), ['-1', '-1', '-1', '124']);
   await stream.close();
+
+  await send(125, 1);
+  assert.match(stream.shortEventId, /^p.*~\d{13}$/);
+  for await (const { value } of client.stream(topic, { lastEventId: stream.shortEventId })) {
+    assert.equal(value, 125);
+    break;
+  }
 });
 
 test('a user in 500 rooms joins another, and is logged out', options, async () => {

@@ -294,6 +294,19 @@ def test_a_stream_logs_a_gap(client, name, caplog):
     assert "may have missed records (replaced)" in caplog.text
 
 
+def test_a_gap_goes_to_its_callback_and_a_short_id_resumes(client, name, caplog):
+    create(client, name, "one", "two")
+    gaps = []
+    with client.stream(name, last_event_id="0:5@abc.1", on_gap=gaps.append) as stream:
+        first = next(iter(stream))
+    assert gaps == [{"topic": name, "reason": "replaced"}]
+    assert "may have missed" not in caplog.text
+
+    assert stream.short_event_id.endswith(f"~0:0~{first.timestamp_ms}")
+    with client.stream(name, last_event_id=stream.short_event_id) as resumed:
+        assert next(iter(resumed)).value == "two"
+
+
 def test_a_token_with_thousands_of_keys_reads_and_streams(cluster, client, name):
     create(client, name, NewRecord("hello", key="room/7"))
     issued = client.end_user_token(name, "ann", key=["room/7", *(f"room/{uuid.uuid4()}" for _ in range(4000))])

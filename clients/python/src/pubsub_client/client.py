@@ -14,7 +14,7 @@ from .brokers import BrokerBook, broker_list
 from .connections import AsyncConnections, Connections
 from .consumer import AsyncConsumer, Consumer, consumer_core
 from .history import History, read_history
-from .options import ConsumerSettings, Start, Stop, StreamSettings, WorkSettings
+from .options import ConsumerSettings, OnGap, Start, Stop, StreamSettings, WorkSettings
 from .producer import AsyncProducer, Producer, ProducerCore, ProducerSettings
 from .records import Record, TakenRecord
 from .selection import Texts, filter_query
@@ -126,9 +126,10 @@ class Client:
         key_prefix: Optional[Texts] = None,
         filter: Optional[Texts] = None,
         last: Optional[int] = None,
+        on_gap: Optional[OnGap] = None,
     ) -> Stream:
         """Return a stream of server-sent events; `StreamSettings` explains the settings. It opens with the first record."""
-        settings = StreamSettings(group, consumer, start, commit, last_event_id, filter_query(key, key_prefix, filter), last)
+        settings = StreamSettings(group, consumer, start, commit, last_event_id, filter_query(key, key_prefix, filter), last, on_gap)
         return Stream(self._transport.fork(), self._http, topic, settings)
 
     @checks.named_options
@@ -327,9 +328,10 @@ class AsyncClient:
         key_prefix: Optional[Texts] = None,
         filter: Optional[Texts] = None,
         last: Optional[int] = None,
+        on_gap: Optional[OnGap] = None,
     ) -> AsyncStream:
         """As `Client.stream`."""
-        settings = StreamSettings(group, consumer, start, commit, last_event_id, filter_query(key, key_prefix, filter), last)
+        settings = StreamSettings(group, consumer, start, commit, last_event_id, filter_query(key, key_prefix, filter), last, on_gap)
         return AsyncStream(self._transport.fork(), self._http, topic, settings)
 
     @checks.named_options

@@ -5,11 +5,12 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Mapping, Optional, Protocol, Union
+from typing import Any, Callable, Mapping, Optional, Protocol, Union
 
 from . import checks
 
 Start = Union[str, int, datetime, None]
+OnGap = Callable[[Mapping[str, Any]], object]
 #: Longest wait for a record that brokers take, in seconds.
 WAIT_MAX = 55
 #: A grace period of more seconds than a day has is a mistake, such as milliseconds.
@@ -97,6 +98,8 @@ class StreamSettings:
     filter: Mapping[str, list[str]] = field(default_factory=dict)
     #: Instead of `start`: begins with this many of the newest matching records, up to 1,000.
     last: Optional[int] = None
+    #: Called with `topic` and `reason` if the stream may have missed records, instead of a warning. An exception ends the loop.
+    on_gap: Optional[OnGap] = None
 
     def __post_init__(self) -> None:
         _check_filter(self)
@@ -105,6 +108,8 @@ class StreamSettings:
         if self.commit not in ("auto", "manual"):
             raise ValueError(f"commit is {self.commit!r}: use auto or manual")
         _check_start(self.start)
+        if self.on_gap is not None and not callable(self.on_gap):
+            raise TypeError(f"on_gap is {self.on_gap!r}: use a function")
         # One that was kept of a stream that was never opened is empty.
         if self.last_event_id:
             checks.text("last_event_id", self.last_event_id)

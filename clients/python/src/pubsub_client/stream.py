@@ -169,7 +169,9 @@ class StreamCore:
             self._rebalanced(topic, data)
         if kind == "warning" and cooldown.is_due(data["message"]):
             _LOG.warning("%s", data["message"])
-        if kind == "gap" and cooldown.is_due(f"{topic} {data['reason']}"):
+        if kind == "gap" and self.settings.on_gap is not None:
+            self.settings.on_gap(data)
+        elif kind == "gap" and cooldown.is_due(f"{topic} {data['reason']}"):
             _LOG.warning("the stream of %s may have missed records (%s)", topic or self.topic, data["reason"])
         if kind != "record":
             return StreamEvent(kind, data, message.id)
@@ -178,7 +180,7 @@ class StreamCore:
             self._note_topic_id(topic, data["topic_id"])
         record = selected_record(data, data["topic_id"]) if self._is_selector else Record.of(topic, data)
         if self._is_minimal and message.id is None and self.last_event_id:
-            self.last_event_id += f"~{record.partition}:{record.offset}~{data['ts_ms']}"
+            self.last_event_id += f"~{record.partition}:{record.offset}~{record.timestamp_ms}"
         if self._member.name is not None:
             self._handed[topic, record.partition] = record.offset
         self.errors.reset()
@@ -359,6 +361,11 @@ class Stream:
         return listed_id(self._core.last_event_id)
 
     @property
+    def short_event_id(self) -> Optional[str]:
+        """Like `last_event_id`, but opaque. After a loop over the records, it also detects an unclean election or restored volumes."""
+        return self._core.last_event_id
+
+    @property
     def broker(self) -> str:
         """The broker that serves the stream now."""
         return self._core.broker
@@ -473,6 +480,11 @@ class AsyncStream:
     def last_event_id(self) -> Optional[str]:
         """As `Stream.last_event_id`."""
         return listed_id(self._core.last_event_id)
+
+    @property
+    def short_event_id(self) -> Optional[str]:
+        """As `Stream.short_event_id`."""
+        return self._core.last_event_id
 
     @property
     def broker(self) -> str:
