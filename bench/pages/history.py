@@ -17,6 +17,8 @@ from inbox import ROUNDS, batches, cluster, issue_token, publish, report
 LAST = 20
 PAGES = 1_000
 PUBLISHERS = 8
+RETRY_AFTER_SECONDS = 1
+GIVE_UP_SECONDS = 60
 
 
 def fill(ports: list[int], bodies: list[bytes]) -> float:
@@ -32,7 +34,15 @@ def load_page(port: int, token: str) -> float:
     began = time.monotonic()
     missing, before = LAST, ""
     while True:
-        page = json.loads(call(port, "GET", f"/topics/inbox/records?last={missing}&token={token}{before}"))
+        try:
+            page = json.loads(call(port, "GET", f"/topics/inbox/records?last={missing}&token={token}{before}"))
+        except OSError as error:
+            # A broker refuses a read that has waited too long for memory, and the clients repeat it.
+            if "OVERLOADED" not in str(error) or time.monotonic() - began > GIVE_UP_SECONDS:
+                raise
+            time.sleep(RETRY_AFTER_SECONDS)
+            continue
+
         missing -= len(page["records"])
         if not missing:
             return time.monotonic() - began
@@ -62,7 +72,9 @@ def measure(bodies: list[bytes]) -> tuple[float, float, float, float]:
 
 def main() -> int:
     bodies = batches()
-    seconds, read, together, ratio = map(median, zip(*(measure(bodies) for _ in range(ROUNDS))))
+    rounds = [measure(bodies) for _ in range(ROUNDS)]
+    print("Rounds:", *(f"{together:.1f} s at once, ratio {ratio:.2f};" for _, _, together, ratio in rounds))
+    seconds, read, together, ratio = map(median, zip(*rounds))
     results = [
         report(f"The last {LAST} of a key, ms", seconds * 1e3, most=50),
         report("The same, MB read", read / 1e6, most=5),
