@@ -24,7 +24,8 @@ install_peers() {
     fi
 }
 
-[ -x "$python" ] || "${PYTHON:-python3}" -m venv "$JOBS_CACHE/venv"
+# An environment whose creation was interrupted has no pip.
+"$python" -m pip --version >/dev/null 2>&1 || "${PYTHON:-python3}" -m venv --clear "$JOBS_CACHE/venv"
 "$python" -m pip install --quiet --disable-pip-version-check httpx==0.29.0
 PUBSUB_PROGRAM=$(release_program)
 export PUBSUB_PROGRAM PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=$root/bench/scripts:$root/clients/python/src
