@@ -1,13 +1,19 @@
-//! Filters, which select records by their keys and headers.
+//! Filters, which select records by their keys, headers and values.
 
+mod value;
+
+use crate::record::Record;
 use crate::work::Condition;
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
+pub use value::ValueCondition;
 
 /// The maximum number of keys, key prefixes and conditions in one filter.
 pub const TERMS_MAX: usize = 100;
 /// The maximum total size of a filter's keys, key prefixes and conditions, in bytes.
 pub const BYTES_MAX: usize = 4 << 10;
+/// The maximum number of conditions on the value in one filter. Each can parse the whole value.
+pub const VALUE_CONDITIONS_MAX: usize = 8;
 
 /// Selects the records that a read or a stream returns. The default filter matches every record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,12 +26,32 @@ pub struct Filter {
     pub key_prefixes: BTreeSet<String>,
     /// A record must also meet all of these conditions.
     pub conditions: Vec<Condition>,
+    /// A record's value must also meet all of these conditions. Streams do not accept them.
+    pub values: Vec<ValueCondition>,
 }
 
 impl Filter {
     /// Returns whether the filter matches every record.
     pub fn is_empty(&self) -> bool {
-        !self.restricts_keys() && self.conditions.is_empty()
+        !self.restricts_keys() && !self.has_conditions()
+    }
+
+    /// Returns whether the filter has more than keys and key prefixes.
+    pub fn has_conditions(&self) -> bool {
+        !self.conditions.is_empty() || !self.values.is_empty()
+    }
+
+    /// Adds a condition in the syntax of [`parse_condition`] or of [`ValueCondition`].
+    ///
+    /// # Errors
+    /// Fails with a message for the user if the text has another form, or is probably a mistake.
+    pub fn add_condition(&mut self, text: &str) -> Result<(), String> {
+        if text.starts_with("value") {
+            self.values.push(text.parse()?);
+        } else {
+            self.conditions.push(parse_condition(text)?);
+        }
+        Ok(())
     }
 
     /// Returns whether the filter has keys or key prefixes.
@@ -43,18 +69,25 @@ impl Filter {
         !self.restricts_keys() || key.is_some_and(is_listed)
     }
 
-    /// Returns whether a record with this key and these headers, as stored JSON, matches.
+    /// Returns whether a record matches.
+    pub fn matches_record(&self, record: &Record<'_>) -> bool {
+        self.matches(record.key, record.headers) && self.values.iter().all(|it| it.holds(record))
+    }
+
+    /// Returns whether a record with this key and these headers, as stored JSON, matches. Ignores
+    /// the conditions on the value.
     pub fn matches(&self, key: Option<&[u8]>, headers: &[u8]) -> bool {
         let headers = || header_texts(parse_headers(headers));
         self.allows_key(key)
             && (self.conditions.is_empty() || conditions_hold(&self.conditions, key, &headers()))
     }
 
-    /// Returns whether the filter is within [`TERMS_MAX`] and [`BYTES_MAX`].
+    /// Returns whether the filter is within [`TERMS_MAX`], [`BYTES_MAX`] and
+    /// [`VALUE_CONDITIONS_MAX`].
     pub fn is_within_limits(&self) -> bool {
         let terms = self.query();
         let bytes: usize = terms.iter().map(|(_, text)| text.len()).sum();
-        terms.len() <= TERMS_MAX && bytes <= BYTES_MAX
+        terms.len() <= TERMS_MAX && bytes <= BYTES_MAX && self.values.len() <= VALUE_CONDITIONS_MAX
     }
 
     /// Returns the query parameters that express this filter.
@@ -63,6 +96,7 @@ impl Filter {
         let prefixes = self.key_prefixes.iter();
         let prefixes = prefixes.map(|prefix| ("key_prefix", prefix.clone()));
         let conditions = self.conditions.iter().flat_map(condition_texts);
+        let conditions = conditions.chain(self.values.iter().map(ToString::to_string));
 
         keys.chain(prefixes)
             .chain(conditions.map(|text| ("filter", text)))
@@ -110,6 +144,9 @@ pub fn conditions_hold(
 pub fn parse_condition(text: &str) -> Result<Condition, String> {
     const USAGE: &str = "use header:NAME=TEXT, header:NAME^=TEXT, key=TEXT or key^=TEXT";
 
+    if text.starts_with("value") {
+        return Err(format!("values cannot be filtered here: {USAGE}"));
+    }
     let (what, wanted) = text.split_once('=').ok_or(USAGE)?;
     let (what, is_prefix) = what
         .strip_suffix('^')
@@ -176,6 +213,7 @@ mod tests {
                 .iter()
                 .map(|text| parse_condition(text).unwrap())
                 .collect(),
+            values: Vec::new(),
         }
     }
 

@@ -64,6 +64,10 @@ pub const OWNER_BYTES_MAX: usize = 4_096;
 /// Maximum JSON nesting depth of a topic's `owner` value. The value is nested further when it is
 /// stored in the cluster metadata, and the total must stay within the depth limit of JSON parsers.
 pub const OWNER_DEPTH_MAX: usize = 16;
+/// Maximum size of a topic's schema as compact JSON, in bytes. It is part of the cluster metadata.
+pub const SCHEMA_BYTES_MAX: usize = 32 << 10;
+/// Maximum JSON nesting depth of a topic's schema, for the same reason as [`OWNER_DEPTH_MAX`].
+pub const SCHEMA_DEPTH_MAX: usize = 64;
 /// Maximum number of records in one poll response.
 pub const POLL_RECORDS_MAX: u32 = 1_000;
 /// Maximum timeout of a long poll, in milliseconds.

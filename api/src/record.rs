@@ -29,12 +29,14 @@ mod copy;
 mod json;
 mod kafka;
 mod large;
+mod marks;
 mod receipts;
 mod restore;
 mod sparse;
 mod split;
 pub mod timestamps;
 pub mod transaction;
+mod values;
 
 use crate::dedup::Receipts;
 use crate::ids::{LeaderEpoch, Offset};
@@ -42,11 +44,12 @@ pub use crate::value::{KafkaForm, ValueKind};
 pub use acks::Acks;
 use bytes::{BufMut, Bytes, BytesMut};
 pub use compression::Compression;
-pub use json::check_json_text;
+pub use json::{check_json_text, is_json, json_strings};
 pub use kafka::{KafkaBatchError, KafkaSizes, LoggedBatch};
 pub use large::{check_record_size, raises_record_limit};
 pub use sparse::{Keyed, Thinned};
 use std::sync::Arc;
+pub use values::TypedValue;
 
 /// The size of a batch header.
 pub const HEADER_BYTES: usize = 68;

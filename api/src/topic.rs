@@ -9,6 +9,7 @@ use crate::ids::GroupId;
 use crate::limits::DEDUP_WINDOW_MS_DEFAULT;
 use crate::partitioner::Partitioner;
 use crate::record::Compression;
+use crate::wire::formats::{Formats, KeyFormat, Schema, Validation, ValueFormat};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,6 +60,18 @@ pub struct StoredConfig {
     /// Whether replicas index the records of each key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub index_keys: bool,
+    /// How values are returned over HTTP, and what validation requires of them.
+    #[serde(default, skip_serializing_if = "ValueFormat::is_default")]
+    pub value_format: ValueFormat,
+    /// How keys are returned over HTTP.
+    #[serde(default, skip_serializing_if = "KeyFormat::is_default")]
+    pub key_format: KeyFormat,
+    /// What happens to a value that does not match `value_format` or `schema`.
+    #[serde(default, skip_serializing_if = "Validation::is_default")]
+    pub validation: Validation,
+    /// The JSON Schema of the values.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schema: Option<Schema>,
 }
 
 impl StoredConfig {
@@ -79,7 +92,24 @@ impl StoredConfig {
             kafka_settings: BTreeMap::new(),
             retention_groups: BTreeSet::new(),
             index_keys: false,
+            value_format: ValueFormat::Auto,
+            key_format: KeyFormat::Auto,
+            validation: Validation::Off,
+            schema: None,
         }
+    }
+
+    /// Returns the formats of readers that request none.
+    pub fn formats(&self) -> Formats {
+        Formats::new(Some(self.value_format), Some(self.key_format))
+    }
+
+    /// Returns whether the topic has a format, validation or a schema.
+    pub fn describes_values(&self) -> bool {
+        !(self.value_format.is_default()
+            && self.key_format.is_default()
+            && self.validation.is_default()
+            && self.schema.is_none())
     }
 
     /// Returns how long idempotency keys are remembered, in milliseconds.

@@ -7,6 +7,7 @@ pub mod dedup;
 pub mod delayed;
 pub mod discovery;
 pub mod error;
+pub mod formats;
 pub mod history;
 pub mod metrics;
 pub mod moment;

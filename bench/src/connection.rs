@@ -117,7 +117,10 @@ fn authorization() -> anyhow::Result<Option<HeaderValue>> {
         (None, None) => return Ok(None),
     };
 
-    let value = HeaderValue::try_from(format!("Bearer {}", token.trim()));
+    let value = HeaderValue::try_from(format!(
+        "Bearer {}",
+        token.trim_start_matches('\u{feff}').trim()
+    ));
     Ok(Some(
         value.context("the token contains invalid characters")?,
     ))

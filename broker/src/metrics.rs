@@ -5,6 +5,7 @@ mod compaction;
 mod health;
 mod mirrors;
 mod pools;
+mod validation;
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -102,6 +103,7 @@ pub(crate) struct Metrics {
     pub(crate) health: health::HealthMetrics,
     pub(crate) mirrors: mirrors::MirrorMetrics,
     pub(crate) pools: pools::PoolMetrics,
+    pub(crate) validation: validation::ValidationMetrics,
     pub(crate) controller_epoch: Gauge,
     pub(crate) is_controller: Gauge,
     pub(crate) registered: Gauge,
@@ -177,6 +179,7 @@ impl Metrics {
         metrics.health.register(&mut metrics.registry);
         metrics.mirrors.register(&mut metrics.registry);
         metrics.pools.register(&mut metrics.registry);
+        metrics.validation.register(&mut metrics.registry);
         metrics.register_work();
         metrics.register_memory();
         metrics.register_transactions();

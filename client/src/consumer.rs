@@ -573,6 +573,7 @@ impl Consumer {
                 .query("max_bytes", bytes_max)
                 .query("timeout_ms", wait.as_millis())
                 .query_opt("prefer_replica", self.config.prefer_replica)
+                .formats(self.transport.formats)
                 .patience(wait + ANSWER_SLACK);
             let request = match self.filters_since {
                 None => with_filter(request, &self.filter),

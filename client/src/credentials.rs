@@ -4,7 +4,7 @@ use crate::peer_auth::PeerSecret;
 use crate::ticket;
 use pubsub_api::access::Subject;
 use reqwest::header::HeaderValue;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
@@ -20,6 +20,7 @@ const POD_TOKEN_FILE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/toke
 /// before the tokens expire.
 const KEPT: Duration = Duration::from_secs(10);
 const TICKET_LIFE: Duration = Duration::from_secs(600);
+const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// The domain of this Kubernetes cluster's Services, such as `svc.cluster.local`.
 static SERVICE_DOMAIN: LazyLock<Option<String>> =
@@ -90,15 +91,18 @@ impl Credentials {
     /// see only the broker's "missing token" error.
     pub fn fault(&self) -> Option<String> {
         match self {
-            Self::Token(token) if !token.trim().bytes().all(|byte| byte.is_ascii_graphic()) => {
+            Self::Token(token) if !is_sendable(token) => {
                 Some("PUBSUB_TOKEN contains invalid characters: copy it again".to_owned())
             }
             Self::File(file) => {
-                let error = std::fs::read_to_string(file).err()?;
-                Some(format!(
-                    "can't read {} (PUBSUB_TOKEN_FILE): {error}",
-                    file.display()
-                ))
+                let name = file.display();
+                match read_text(file) {
+                    Err(error) => Some(format!("can't read {name} (PUBSUB_TOKEN_FILE): {error}")),
+                    Ok(token) if is_sendable(&token) => None,
+                    Ok(_) => Some(format!(
+                        "{name} (PUBSUB_TOKEN_FILE) must hold only the token, on one line"
+                    )),
+                }
             }
             _ => None,
         }
@@ -117,14 +121,41 @@ impl Credentials {
     fn token(&self) -> Option<String> {
         match self {
             Self::None => None,
-            Self::Token(token) => Some(token.clone()),
+            Self::Token(token) => Some(token.trim_start_matches(BYTE_ORDER_MARK).to_owned()),
             // If the file is unreadable, send no token and let the broker report the error.
-            Self::File(file) | Self::Pod(file) => std::fs::read_to_string(file).ok(),
+            Self::File(file) | Self::Pod(file) => read_text(file).ok(),
             Self::Secret(secret) => {
                 Some(ticket::issue(secret, Subject::Administrator, TICKET_LIFE))
             }
         }
     }
+}
+
+fn is_sendable(token: &str) -> bool {
+    let token = token.trim_start_matches(BYTE_ORDER_MARK).trim();
+    token.bytes().all(|byte| byte.is_ascii_graphic())
+}
+
+/// Reads a text file without its byte-order mark. Editors on Windows write one, and PowerShell
+/// writes UTF-16.
+///
+/// # Errors
+/// Fails if the file cannot be read, or is not text.
+#[doc(hidden)]
+pub fn read_text(file: &Path) -> std::io::Result<String> {
+    let bytes = std::fs::read(file)?;
+    let utf16 = |decode: fn([u8; 2]) -> u16| {
+        let (units, _) = bytes.as_chunks();
+        String::from_utf16(&Vec::from_iter(units.iter().copied().map(decode))).ok()
+    };
+    let text = match bytes[..] {
+        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
+        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
+        _ => String::from_utf8(bytes).ok(),
+    };
+
+    let text = text.ok_or_else(|| std::io::Error::other("it is not UTF-8 or UTF-16 text"))?;
+    Ok(text.trim_start_matches(BYTE_ORDER_MARK).to_owned())
 }
 
 /// Returns whether a URL's host is a name that only a Kubernetes cluster's DNS resolves.

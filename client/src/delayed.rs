@@ -25,7 +25,8 @@ impl Admin {
     ) -> Result<DelayedList, CallError> {
         let request = Request::get(path(topic))
             .query("limit", limit)
-            .query_opt("after", after);
+            .query_opt("after", after)
+            .formats(self.transport.formats);
         self.transport.json(request.patience(TIMEOUT)).await
     }
 

@@ -25,7 +25,8 @@ impl Client {
         before: Option<&str>,
     ) -> Result<History, CallError> {
         let request = |count: usize, before: Option<&str>| {
-            let request = Request::get(format!("/topics/{}/records", segment(topic)));
+            let request = Request::get(format!("/topics/{}/records", segment(topic)))
+                .formats(self.transport.formats);
             let request =
                 with_filter(request, filter).query("last", count.min(POLL_RECORDS_MAX as usize));
             before

@@ -45,7 +45,11 @@ impl Admin {
             id.offset
         );
         self.transport
-            .json(Request::get(path).query("topic", topic))
+            .json(
+                Request::get(path)
+                    .query("topic", topic)
+                    .formats(self.transport.formats),
+            )
             .await
     }
 

@@ -73,6 +73,7 @@ use log::PartitionLog;
 use producer::{BatchProducer, Producer, ProducerConfig};
 use pubsub_api::ids::InvalidName;
 use transport::{ConnectError, Transport, TransportConfig};
+use wire::formats::Formats;
 use work::{Failed, TakenRecord, WorkConfig, WorkError, Worker};
 
 /// A connection pool to the brokers of one cluster; cloning is cheap.
@@ -113,6 +114,16 @@ impl Client {
         Ok(Self {
             transport: self.transport.only(broker)?,
         })
+    }
+
+    /// Returns a client that shares this client's connections, and whose consumers, workers and
+    /// lookups get records in these formats instead of their topic's. Brokers before 0.5.0 reject
+    /// such reads.
+    #[must_use]
+    pub fn with_formats(&self, formats: Formats) -> Self {
+        let mut transport = self.transport.clone();
+        transport.formats = formats;
+        Self { transport }
     }
 
     /// Returns the transport that sends the requests.

@@ -66,6 +66,7 @@ impl PartitionLog {
             )
             .query("max_records", POLL_RECORDS_MAX)
             .query("wait_ms", if from.is_some() { WAIT_MS } else { 0 })
+            .formats(self.transport.formats)
             .header("accept", HeaderValue::from_static(LARGE_BATCH_MEDIA_TYPE));
         let mut answer = self.transport.send(request.clone()).await;
         if answer

@@ -36,7 +36,11 @@ impl Client {
         );
         match self
             .transport
-            .json(Request::get(path).query("key_encoding", "base64"))
+            .json(
+                Request::get(path)
+                    .query("key_encoding", "base64")
+                    .formats(self.transport.formats),
+            )
             .await
         {
             Ok(record) => Ok(Some(record)),

@@ -9,6 +9,7 @@ mod batch;
 mod combined;
 mod dedup;
 mod delayed;
+mod invalid;
 mod lanes;
 mod queued;
 
@@ -334,6 +335,10 @@ impl Producer {
             let (delivered, _) = self
                 .send_many(Some(partition), begun, share)
                 .await
+                .map_err(|error| {
+                    let index = error.invalid_record().and_then(|it| indices.get(it));
+                    error.at_record(index.copied())
+                })
                 .map_err(|error| match error {
                     // If records were already published to an earlier partition, the call has
                     // partly succeeded. Report an unknown outcome instead of "not published".

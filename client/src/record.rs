@@ -37,6 +37,7 @@ pub struct NewRecord {
     value_encoding: Option<Encoding>,
     headers: Option<Box<RawValue>>,
     kafka: Option<Box<KafkaForm>>,
+    is_json_null: bool,
 }
 
 /// The serialized form of one record in the body of a publish request.
@@ -46,6 +47,8 @@ pub(crate) struct Body<'a> {
     record: PublishRecord<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     kafka: Option<&'a KafkaForm>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    json_null: bool,
 }
 
 /// The body of a publish request that contains several records.
@@ -101,6 +104,15 @@ impl NewRecord {
         }
     }
 
+    /// Creates a record whose value is the JSON `null`. With the other constructors, `null` makes a
+    /// tombstone. Brokers before 0.5.0 reject this record.
+    pub fn json_null() -> Self {
+        Self {
+            is_json_null: true,
+            ..Self::of(RawValue::NULL.to_owned())
+        }
+    }
+
     fn of(value: Box<RawValue>) -> Self {
         Self {
             key: None,
@@ -108,6 +120,7 @@ impl NewRecord {
             value_encoding: None,
             headers: None,
             kafka: None,
+            is_json_null: false,
         }
     }
 
@@ -242,6 +255,7 @@ impl NewRecord {
         Body {
             record: self.wire(),
             kafka: self.kafka.as_deref(),
+            json_null: self.is_json_null,
         }
     }
 

@@ -40,7 +40,8 @@ impl Admin {
             .query_opt("include_redriven", query.include_redriven.then_some(true))
             .query_opt("reason", query.reason.as_deref())
             .query_opt("limit", query.limit)
-            .query_opt("after", query.after.as_deref());
+            .query_opt("after", query.after.as_deref())
+            .formats(self.transport.formats);
         self.transport.json(request).await
     }
 

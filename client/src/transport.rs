@@ -34,6 +34,7 @@ use connections::{Connections, lost};
 use notice::{Progress, Told};
 use probe::{ABANDONS_MAX, abandoned};
 use pubsub_api::wire::error::{Detail, Problem, ProblemCode};
+use pubsub_api::wire::formats::Formats;
 use reqwest::StatusCode;
 use reqwest::header::HeaderMap;
 use serde::de::DeserializeOwned;
@@ -210,6 +211,8 @@ pub struct Transport {
     config: Arc<TransportConfig>,
     ids: Arc<RequestIds>,
     told: Arc<Told>,
+    /// The formats in which reads request records.
+    pub(crate) formats: Formats,
 }
 
 /// One transport's own list of brokers. The list is updated from the address list in `Cluster`,
@@ -274,6 +277,7 @@ impl Transport {
                 next: AtomicU64::new(1),
             }),
             told: Arc::default(),
+            formats: Formats::default(),
         })
     }
 

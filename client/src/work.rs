@@ -236,6 +236,8 @@ impl Worker {
         body.max_records = Some(records_max);
         body.timeout_ms = Some(milliseconds(wait));
         body.ack_wait_ms = self.ack_wait.map(milliseconds);
+        body.value_format = self.transport.formats.value;
+        body.key_format = self.transport.formats.key;
 
         let request = Request::new(Method::POST, "/take");
         let request = if self.has_selector() {

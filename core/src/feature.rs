@@ -124,6 +124,10 @@ pub enum Feature {
     KeyHistoryIndex,
     /// Backups and changes of topics have the field `grown`.
     DeclaredGrowth,
+    /// A topic can have formats, validation and a schema, and replicas mark the strings that they read.
+    ValueFormats,
+    /// Brokers respond to [`crate::peer::request::ImageVersion`].
+    ImageVersions,
 }
 
 impl Feature {
@@ -186,6 +190,8 @@ impl Feature {
             | Self::PackedIds
             | Self::KeyHistoryIndex
             | Self::DeclaredGrowth
+            | Self::ValueFormats
+            | Self::ImageVersions
             | Self::ReservedSelectors => 10,
         }
     }

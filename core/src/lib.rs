@@ -37,6 +37,7 @@ pub mod rules;
 pub mod search;
 pub mod tail;
 pub mod tenancy;
+pub mod validation;
 
 pub use pubsub_api::{filter, ids, limits, record, selector, trace, wire};
 

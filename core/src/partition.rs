@@ -54,6 +54,7 @@ use crate::ids::{At, BrokerEpoch, BrokerId, LeaderEpoch, Offset, RunId, TopicPar
 use crate::limits::GROUPS_TOPIC;
 use crate::record::Batch;
 use crate::rules::Rules;
+pub use appends::ONLY_IF_DUPLICATE;
 pub use epochs::Epochs;
 pub use outcome::{AppendError, Appended};
 pub use producers::ProducerBatch;

@@ -54,6 +54,10 @@ pub struct Fetch {
     /// [placeholder](crate::search::placeholder). Brokers before 0.5.0 ignore this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys: Option<Keys>,
+    /// Whether the reader understands the [marks](crate::record::Batch::marked_in) on strings.
+    /// Brokers before 0.5.0 would copy them into redriven records.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub marks: bool,
 }
 
 impl Fetch {

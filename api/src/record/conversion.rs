@@ -1,6 +1,7 @@
 //! Checks that the records of a compressed Kafka batch stay readable when they are converted.
 
 use super::large::DEAD_LETTER_BYTES;
+use super::marks::Conversion;
 use super::{Batch, kafka};
 
 impl Batch {
@@ -17,7 +18,7 @@ impl Batch {
 
         for record in kafka::records(&body, 0) {
             let record = record.map_err(|error| error.to_string())?;
-            let (json_headers, _, value) = record.plain(false);
+            let (json_headers, _, value) = record.plain(Conversion::Strings);
 
             // A dead letter has Kafka's format, in which repeated header names take more space.
             let mut kafka_headers = Vec::new();

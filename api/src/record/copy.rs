@@ -6,12 +6,14 @@
 //! and then stored as a Kafka record again.
 
 use super::kafka::{self, KafkaRecord, Writer, headers};
+use super::marks::Conversion;
 use super::{Batch, BatchBuilder, BatchError, KafkaForm, Record, ValueKind};
 use crate::ids::{LeaderEpoch, Offset};
 use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
 
 use serde_json::value::RawValue;
+use std::borrow::Cow;
 use std::ops::Range;
 
 impl Batch {
@@ -34,7 +36,7 @@ impl Batch {
             if offset >= wanted.end {
                 break;
             }
-            let (_, _, plain) = record.plain(false);
+            let (_, _, plain) = record.plain(Conversion::Strings);
             let form = KafkaForm {
                 timestamp_ms: self.kafka_timestamp_ms(&record),
                 text: record.value.is_some_and(|value| *value != *plain),
@@ -68,16 +70,7 @@ impl Batch {
             let form = forms
                 .get(delta as usize)
                 .ok_or(BatchError::Frame { frame: delta })?;
-            let is_text = form.text && record.kind == ValueKind::Json;
-            let text = is_text
-                .then(|| serde_json::from_slice::<String>(record.value).ok())
-                .flatten();
-            let value = match record.kind {
-                ValueKind::None => form.json_null.then_some(b"null".as_slice()),
-                ValueKind::Json | ValueKind::Bytes => {
-                    Some(text.as_ref().map_or(record.value, String::as_bytes))
-                }
-            };
+            let value = record.kafka_value(form);
             let headers = reader.read(record.headers, &form.header_order);
             let timestamp_delta = form.timestamp_ms.wrapping_sub(first_ms);
             let key = record.key;
@@ -85,7 +78,7 @@ impl Batch {
                 delta,
                 timestamp_delta,
                 key,
-                value,
+                value: value.as_deref(),
                 headers,
             });
         }
@@ -105,7 +98,16 @@ impl Batch {
     }
 }
 
-impl Record<'_> {
+impl<'a> Record<'a> {
+    /// Returns the value of the Kafka record that this one is a copy of.
+    pub fn kafka_value(&self, form: &KafkaForm) -> Option<Cow<'a, [u8]>> {
+        if self.kind == ValueKind::None {
+            return form.json_null.then_some(b"null".into());
+        }
+        let text = form.text.then(|| self.string()).flatten();
+        Some(text.unwrap_or(self.unmarked_value().into()))
+    }
+
     /// Returns a batch with a copy of the record. Pass `form` if the original is a Kafka record.
     /// The headers in `set` are added after the record's own headers, and replace any with the same
     /// name. An entry of `set` without a value removes that header.

@@ -1,6 +1,24 @@
 //! Checks that every reader can parse a JSON text. The rule is the same for all protocols.
 
 use crate::limits::JSON_DEPTH_MAX;
+use serde_json::value::RawValue;
+
+/// Returns whether `bytes` are one JSON value that every reader can parse. White space may surround
+/// it.
+pub fn is_json(bytes: &[u8]) -> bool {
+    serde_json::from_slice::<&RawValue>(bytes).is_ok() && check_json_text(bytes).is_ok()
+}
+
+/// Iterates over the strings and member names in valid JSON, with their quotes.
+pub fn json_strings(mut json: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let start = memchr::memchr(b'"', json)?;
+        let end = check_string(json, start + 1).ok()?;
+        let (through, rest) = json.split_at_checked(end)?;
+        json = rest;
+        Some(&through[start..])
+    })
+}
 
 /// Rejects JSON that is syntactically valid but that some readers cannot parse, so that one record
 /// cannot block its consumers. This covers numbers beyond a double's range, lone surrogates (RFC

@@ -9,6 +9,7 @@ mod suffix;
 pub(super) mod timestamps;
 mod writer;
 
+use super::marks::{Conversion, QUOTED_MARK, TEXT_MARK};
 use super::{
     Batch, BatchBuilder, BatchError, FRAME_BYTES, HEADER_BYTES, Producer, ValueKind,
     check_json_text, crc,
@@ -134,11 +135,7 @@ impl<'a> KafkaRecord<'a> {
 
     /// Converts the record to Pubsub's own format, and returns the headers, the value kind and the
     /// value.
-    ///
-    /// A value becomes JSON if every reader can parse it as JSON. A value that is not UTF-8 stays
-    /// bytes. Any other text becomes a JSON string, unless `exact` is set. With `exact`, such text
-    /// stays bytes, so that Kafka clients get it back unchanged.
-    pub(super) fn plain(&self, exact: bool) -> (Vec<u8>, ValueKind, Cow<'a, [u8]>) {
+    pub(super) fn plain(&self, conversion: Conversion) -> (Vec<u8>, ValueKind, Cow<'a, [u8]>) {
         let headers = self.headers.to_json();
         let Some(value) = self.value else {
             return (headers, ValueKind::None, Cow::Borrowed(&[]));
@@ -146,17 +143,29 @@ impl<'a> KafkaRecord<'a> {
         let Ok(text) = str::from_utf8(value) else {
             return (headers, ValueKind::Bytes, value.into());
         };
-        let is_json =
-            serde_json::from_str::<&RawValue>(text).is_ok_and(|raw| raw.get().len() == value.len());
+
+        let is_marked = conversion == Conversion::Marked;
+        let is_json = serde_json::from_str::<&RawValue>(text).is_ok_and(|raw| {
+            raw.get().len() == value.len() || (is_marked && raw.get().starts_with(['{', '[']))
+        });
         if is_json && check_json_text(value).is_ok() {
-            return (headers, ValueKind::Json, value.into());
+            let json = match is_marked && text.starts_with('"') {
+                true => [value, &[QUOTED_MARK]].concat().into(),
+                false => value.into(),
+            };
+            return (headers, ValueKind::Json, json);
         }
+
         let beside = self.key.map_or(0, <[u8]>::len) + headers.len();
-        match (!exact)
-            .then(|| super::large::json_string(text, beside))
-            .flatten()
-        {
-            Some(string) => (headers, ValueKind::Json, string.into()),
+        let string = match conversion {
+            Conversion::Bytes => None,
+            Conversion::Strings | Conversion::Marked => super::large::json_string(text, beside),
+        };
+        match string {
+            Some(mut string) => {
+                string.extend(is_marked.then_some(TEXT_MARK));
+                (headers, ValueKind::Json, string.into())
+            }
             None => (headers, ValueKind::Bytes, value.into()),
         }
     }
@@ -354,6 +363,10 @@ impl Batch {
     /// [`BatchError::Limits`] if the records do not fit into one batch. Otherwise the same as
     /// [`Batch::plain`].
     pub fn plain_of_kafka(&self, exact: bool) -> Result<Self, BatchError> {
+        let conversion = match exact {
+            true => Conversion::Bytes,
+            false => Conversion::Strings,
+        };
         let mut builder = BatchBuilder {
             producer: self.producer(),
             ..BatchBuilder::new()
@@ -365,7 +378,7 @@ impl Batch {
                     frame: record.delta,
                 });
             }
-            let (headers, kind, value) = record.plain(exact);
+            let (headers, kind, value) = record.plain(conversion);
             builder.push(record.key, &headers, kind, &value);
             if builder.len() > BATCH_BYTES_MAX {
                 return Err(BatchError::Limits {
@@ -711,7 +724,7 @@ mod tests {
                 value: Some(value),
                 headers: Headers::default(),
             };
-            let (_, kind, value) = record.plain(false);
+            let (_, kind, value) = record.plain(Conversion::Strings);
             (kind, value.into_owned())
         };
         assert_eq!(

@@ -5,6 +5,7 @@
 //! Kafka batch that exceeds the limits of a plain batch. A record that does not fit into an
 //! ordinary batch gets a large batch of its own.
 
+use super::marks::Conversion;
 use super::{Batch, BatchBuilder, BatchError, FRAME_BYTES, ValueKind, kafka};
 use crate::ids::Offset;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
@@ -35,6 +36,28 @@ impl Batch {
         wanted: Range<Offset>,
         bytes_max: usize,
     ) -> Result<Vec<Self>, BatchError> {
+        self.converted(wanted, bytes_max, Conversion::Strings)
+    }
+
+    /// Like [`Batch::dense_in`], but the records can be shown in any format, with
+    /// [`Record::value_in`](super::Record::value_in). They must not be stored as they are.
+    ///
+    /// # Errors
+    /// Same as [`Batch::plain`].
+    pub fn marked_in(
+        &self,
+        wanted: Range<Offset>,
+        bytes_max: usize,
+    ) -> Result<Vec<Self>, BatchError> {
+        self.converted(wanted, bytes_max, Conversion::Marked)
+    }
+
+    fn converted(
+        &self,
+        wanted: Range<Offset>,
+        bytes_max: usize,
+        conversion: Conversion,
+    ) -> Result<Vec<Self>, BatchError> {
         if self.end_offset() <= wanted.start {
             return Ok(Vec::new());
         }
@@ -42,20 +65,11 @@ impl Batch {
             return Ok(vec![self.plain()?]);
         }
         let from = self.delta_of(wanted.start) / WINDOW * WINDOW;
-        let open = BatchBuilder::new();
-        let done = Vec::new();
-        let mut runs = Runs {
-            of: self,
-            wanted,
-            bytes_left: bytes_max,
-            begin: 0,
-            open,
-            done,
-        };
+        let mut runs = self.runs(wanted, bytes_max);
         if self.is_kafka() {
             for record in kafka::records(&self.kafka_body()?, from) {
                 let record = record?;
-                let (headers, kind, value) = record.plain(false);
+                let (headers, kind, value) = record.plain(conversion);
                 if !runs.push(record.delta, record.key, &headers, kind, &value)? {
                     break;
                 }
@@ -68,8 +82,18 @@ impl Batch {
                 }
             }
         }
-        runs.close()?;
-        Ok(runs.done)
+        runs.finish()
+    }
+
+    pub(super) fn runs(&self, wanted: Range<Offset>, bytes_max: usize) -> Runs<'_> {
+        Runs {
+            of: self,
+            wanted,
+            bytes_left: bytes_max,
+            begin: 0,
+            open: BatchBuilder::new(),
+            done: Vec::new(),
+        }
     }
 
     /// Returns an offset relative to the batch's base offset, or 0 for an offset before the batch.
@@ -79,7 +103,7 @@ impl Batch {
 }
 
 /// Collects runs of consecutive records into batches.
-struct Runs<'a> {
+pub(super) struct Runs<'a> {
     of: &'a Batch,
     wanted: Range<Offset>,
     bytes_left: usize,
@@ -92,7 +116,7 @@ impl Runs<'_> {
     /// Adds a record to the output, and returns `true`. Returns `false` instead if the record would
     /// start a new batch and the output is already complete. The output is complete once it reaches
     /// the end of `wanted` or the byte limit.
-    fn push(
+    pub(super) fn push(
         &mut self,
         delta: u32,
         key: Option<&[u8]>,
@@ -112,6 +136,11 @@ impl Runs<'_> {
         }
         self.open.push(key, headers, kind, value);
         Ok(true)
+    }
+
+    pub(super) fn finish(mut self) -> Result<Vec<Batch>, BatchError> {
+        self.close()?;
+        Ok(self.done)
     }
 
     fn close(&mut self) -> Result<(), BatchError> {

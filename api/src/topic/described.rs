@@ -5,13 +5,21 @@
 
 use super::{Compression, Partitioner, StoredConfig};
 use crate::ids::GroupId;
+use crate::wire::formats::{KeyFormat, Schema, Validation, ValueFormat};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::str::FromStr;
 
+/// The names of all reserved entries start with this text, and no Kafka setting does.
+const RESERVED_PREFIX: &str = "pubsub.";
 /// The reserved entry for `retention_groups`. Its value is a JSON array.
 const GROUPS_ENTRY: &str = "pubsub.retention.groups";
 /// The reserved entry that exists while `index_keys` is set.
 const INDEX_ENTRY: &str = "pubsub.index.keys";
+const VALUE_FORMAT_ENTRY: &str = "pubsub.value.format";
+const KEY_FORMAT_ENTRY: &str = "pubsub.key.format";
+const VALIDATION_ENTRY: &str = "pubsub.validation";
+const SCHEMA_ENTRY: &str = "pubsub.schema";
 
 /// Settings of one topic. [`StoredConfig`] documents the fields and methods that both types have.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +36,7 @@ pub struct TopicConfig {
     pub owner: Option<serde_json::Value>,
     pub partitioner: Partitioner,
     pub dedup_window_ms: Option<u64>,
-    /// Reserved entries hold [`Self::retention_groups`] and [`Self::index_keys`].
+    /// Reserved entries hold the settings that have only a method, such as [`Self::index_keys`].
     /// [`Self::kafka_entries`] omits them.
     pub kafka_settings: BTreeMap<String, String>,
 }
@@ -56,11 +64,32 @@ impl TopicConfig {
         self.kafka_settings.contains_key(INDEX_ENTRY)
     }
 
+    pub fn value_format(&self) -> ValueFormat {
+        self.reserved(VALUE_FORMAT_ENTRY).unwrap_or_default()
+    }
+
+    pub fn key_format(&self) -> KeyFormat {
+        self.reserved(KEY_FORMAT_ENTRY).unwrap_or_default()
+    }
+
+    pub fn validation(&self) -> Validation {
+        self.reserved(VALIDATION_ENTRY).unwrap_or_default()
+    }
+
+    pub fn schema(&self) -> Option<Schema> {
+        self.reserved::<serde_json::Value>(SCHEMA_ENTRY)
+            .map(Schema::from)
+    }
+
+    fn reserved<T: FromStr>(&self, entry: &str) -> Option<T> {
+        self.kafka_settings.get(entry)?.parse().ok()
+    }
+
     /// Returns the entries of `kafka_settings` that are Kafka settings.
     pub fn kafka_entries(&self) -> impl Iterator<Item = (&String, &String)> {
         self.kafka_settings
             .iter()
-            .filter(|(name, _)| ![GROUPS_ENTRY, INDEX_ENTRY].contains(&name.as_str()))
+            .filter(|(name, _)| !name.starts_with(RESERVED_PREFIX))
     }
 
     pub fn with_copies(replication_factor: u32, min_isr: u32) -> Self {
@@ -109,21 +138,38 @@ impl From<StoredConfig> for TopicConfig {
             kafka_settings: config.kafka_settings,
         };
         described.set_retention_groups(&config.retention_groups);
-        if config.index_keys {
-            described
-                .kafka_settings
-                .insert(INDEX_ENTRY.to_owned(), true.to_string());
+
+        let mut reserve = |entry: &str, is_default: bool, value: &str| {
+            if !is_default {
+                let entries = &mut described.kafka_settings;
+                entries.insert(entry.to_owned(), value.to_owned());
+            }
+        };
+        let (value, key, validation) = (config.value_format, config.key_format, config.validation);
+        reserve(INDEX_ENTRY, !config.index_keys, "true");
+        reserve(VALUE_FORMAT_ENTRY, value.is_default(), value.name());
+        reserve(KEY_FORMAT_ENTRY, key.is_default(), key.name());
+        reserve(VALIDATION_ENTRY, validation.is_default(), validation.name());
+        if let Some(schema) = &config.schema {
+            reserve(SCHEMA_ENTRY, false, schema.as_str());
         }
         described
     }
 }
 
 impl From<TopicConfig> for StoredConfig {
-    fn from(mut config: TopicConfig) -> Self {
-        let retention_groups = config.retention_groups();
-        config.kafka_settings.remove(GROUPS_ENTRY);
-        let index_keys = config.kafka_settings.remove(INDEX_ENTRY).is_some();
+    fn from(config: TopicConfig) -> Self {
+        let kafka_entries = config.kafka_entries();
         Self {
+            kafka_settings: kafka_entries
+                .map(|(name, value)| (name.clone(), value.clone()))
+                .collect(),
+            retention_groups: config.retention_groups(),
+            index_keys: config.index_keys(),
+            value_format: config.value_format(),
+            key_format: config.key_format(),
+            validation: config.validation(),
+            schema: config.schema(),
             replication_factor: config.replication_factor,
             min_isr: config.min_isr,
             retention_ms: config.retention_ms,
@@ -135,9 +181,6 @@ impl From<TopicConfig> for StoredConfig {
             owner: config.owner,
             partitioner: config.partitioner,
             dedup_window_ms: config.dedup_window_ms,
-            kafka_settings: config.kafka_settings,
-            retention_groups,
-            index_keys,
         }
     }
 }

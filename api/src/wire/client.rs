@@ -194,7 +194,7 @@ pub struct ReadRecord {
     pub ts_ms: i64,
     /// Its key.
     pub key: Option<String>,
-    /// If `base64`, the key is not valid UTF-8 and `key` is base64-encoded.
+    /// If `base64`, the key is binary data and `key` is base64-encoded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_encoding: Option<Encoding>,
     /// The JSON text as it was published.

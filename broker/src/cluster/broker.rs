@@ -269,11 +269,13 @@ impl Broker {
             drop(in_flight);
             let result = match result {
                 // This broker may have been replaced as leader without knowing it. Its log would
-                // then lack the newest records and transaction markers, so these two errors could
+                // then lack the newest records and transaction markers, so these errors could
                 // be wrong. Return them only after confirming that this broker still leads.
-                Err(AppendError::OutOfOrder { .. } | AppendError::NotInTransaction)
-                    if !Box::pin(inner.replicas.confirm(partition, leader_epoch, PROOF)).await =>
-                {
+                Err(
+                    AppendError::OutOfOrder { .. }
+                    | AppendError::NotInTransaction
+                    | AppendError::UnexpectedEnd { .. },
+                ) if !Box::pin(inner.replicas.confirm(partition, leader_epoch, PROOF)).await => {
                     Err(AppendError::NotLeader { leader: None })
                 }
                 result => result,

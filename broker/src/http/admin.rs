@@ -24,6 +24,7 @@ use crate::service::admin;
 use crate::service::admin::changeable;
 use crate::service::error::{ServiceError, ServiceResult, topic_not_found};
 use crate::service::groups::retention::retention_warnings;
+use crate::service::publish::validation::schema_warning;
 use axum::Json;
 use axum::extract::{FromRequest, Request, State};
 use axum::response::{IntoResponse, Response};
@@ -174,6 +175,7 @@ pub(crate) async fn alter(
     let changes_retention = settings.retention_groups.is_some()
         || settings.retention_ms.is_some()
         || settings.retention_bytes.is_some();
+    let sets_schema = settings.schema.is_some();
     let bypasses_owner = admin.owner_uid.is_none() && settings.owner.is_none();
     let (app, cx) = (admin.app.clone(), admin.whole.cx.clone());
     let change = TopicChange::Alter {
@@ -185,6 +187,11 @@ pub(crate) async fn alter(
     let mut altered = TopicAltered::of(topic);
     if changes_retention {
         altered.warnings = retention_warnings(&app, &cx, &altered.topic).await;
+    }
+    if sets_schema {
+        altered
+            .warnings
+            .extend(schema_warning(&altered.topic.config));
     }
     if let Some(before) = before {
         altered = altered.compared_with(

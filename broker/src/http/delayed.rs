@@ -13,6 +13,7 @@ use pubsub_core::delay::listing::Cursor;
 use pubsub_core::limits::DELAY_LIST_MAX;
 use pubsub_core::wire::delayed::{DelayedCancelled, DelayedList};
 use pubsub_core::wire::error::Problem;
+use pubsub_core::wire::formats::Formats;
 
 const LIMIT_DEFAULT: u32 = 100;
 
@@ -46,14 +47,15 @@ pub(crate) async fn list_delayed(
         query.fault("value_error", "after", error.to_string());
     }
     query.finish()?;
+    let requested = call.formats(&app).await?;
     let page =
         delayed::list_delayed(&app, &call.cx, &name, from.unwrap_or(Cursor::START), limit).await?;
-    let body = write_page(&name, &page);
+    let body = write_page(&name, &page, requested.or(page.formats));
     Ok(leased(page.lease, "application/json", body))
 }
 
 /// Serializes `page` as the JSON of a [`DelayedList`].
-fn write_page(topic: &str, page: &PendingPage) -> Vec<u8> {
+fn write_page(topic: &str, page: &PendingPage, formats: Formats) -> Vec<u8> {
     let mut out = b"{\"topic\":".to_vec();
     write_value(&mut out, topic);
     out.extend_from_slice(b",\"count\":");
@@ -73,7 +75,7 @@ fn write_page(topic: &str, page: &PendingPage) -> Vec<u8> {
         write_value(&mut out, publish.partition);
         out.extend_from_slice(b",\"due_ms\":");
         write_value(&mut out, publish.due_ms);
-        write_content(&mut out, &record, Layout::Document);
+        write_content(&mut out, &record, formats, Layout::Document);
     }
     out.push(b']');
     if let Some(next) = page.next {

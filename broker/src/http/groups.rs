@@ -113,7 +113,7 @@ fn commit_request(whole: &Whole) -> ServiceResult<(CommitRequest, Option<TopicId
 }
 
 /// Lists the groups.
-#[utoipa::path(get, path = "/groups", tag = "groups", responses((status = 200, description = "Every group", body = GroupList)))]
+#[utoipa::path(get, path = "/groups", operation_id = "list_groups", tag = "groups", responses((status = 200, description = "Every group", body = GroupList)))]
 pub(crate) async fn list(State(app): State<App>, call: Call) -> ServiceResult<Json<GroupList>> {
     groups::list(&app, &call.cx).await.map(Json)
 }
@@ -135,7 +135,7 @@ pub(crate) async fn describe(
 
 /// Deletes an inactive group and its committed offsets.
 #[utoipa::path(
-    delete, path = "/groups/{group}", tag = "groups",
+    delete, path = "/groups/{group}", operation_id = "delete_group", tag = "groups",
     responses(
         (status = 200, description = "Deleted", body = GroupDeleted),
         (status = 404, description = "GROUP_NOT_FOUND", body = Problem),

@@ -45,6 +45,8 @@ static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
     answers::complete(&mut document, &index);
     complete_taken(&mut document);
     complete_commit(&mut document);
+    complete_records(&mut document);
+    complete_topic_patch(&mut document);
     document
         .to_pretty_json()
         .expect("a document of strings and numbers")
@@ -83,6 +85,43 @@ fn complete_commit(document: &mut utoipa::openapi::OpenApi) {
             .schema_type(Type::String)
             .description(Some(about));
         commit.properties.insert("topic_id".to_owned(), id.into());
+    }
+}
+
+/// Adds `json_null` to the schemas of records, whose released types cannot have it.
+fn complete_records(document: &mut utoipa::openapi::OpenApi) {
+    let about =
+        "Present and true if the value is the JSON `null`, and not missing as in a tombstone.";
+    let schemas = &mut document.components.get_or_insert_default().schemas;
+    for schema in schemas.values_mut() {
+        if let RefOr::T(Schema::Object(record)) = schema
+            && record.properties.contains_key("value_encoding")
+        {
+            let flag = ObjectBuilder::new()
+                .schema_type(Type::Boolean)
+                .description(Some(about));
+            record
+                .properties
+                .insert("json_null".to_owned(), flag.into());
+        }
+    }
+}
+
+/// Keeps generated Go clients from sending `null` for the settings that a change leaves out, which
+/// would reset them.
+fn complete_topic_patch(document: &mut utoipa::openapi::OpenApi) {
+    let schemas = &mut document.components.get_or_insert_default().schemas;
+    let Some(RefOr::T(Schema::Object(patch))) = schemas.get_mut("AlterTopicRequest") else {
+        return;
+    };
+    for setting in patch.properties.values_mut() {
+        let extensions = match setting {
+            RefOr::T(Schema::Object(schema)) => &mut schema.extensions,
+            RefOr::T(Schema::Array(schema)) => &mut schema.extensions,
+            RefOr::T(Schema::OneOf(schema)) => &mut schema.extensions,
+            _ => continue,
+        };
+        *extensions = Some([("x-omitempty", true)].into_iter().collect());
     }
 }
 
@@ -238,6 +277,23 @@ mod tests {
         for name in references {
             assert!(defined.contains_key(name), "{name}");
         }
+    }
+
+    /// Generators name a function after each operation, and a Go type after its response.
+    #[test]
+    fn generated_names_do_not_clash() {
+        let document: Value = serde_json::from_str(&DOCUMENT).unwrap();
+        let schemas = document["components"]["schemas"].as_object().unwrap();
+        let mut names: Vec<_> = schemas.keys().map(|name| name.to_lowercase()).collect();
+        for item in document["paths"].as_object().unwrap().values() {
+            for operation in item.as_object().unwrap().values() {
+                let id = operation["operationId"].as_str().unwrap().replace('_', "");
+                names.extend([format!("{id}response"), format!("{id}params")]);
+            }
+        }
+
+        names.sort();
+        assert_eq!(names.windows(2).find(|two| two[0] == two[1]), None);
     }
 
     #[test]

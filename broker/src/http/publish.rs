@@ -14,6 +14,7 @@ mod lines;
 mod options;
 mod pieces;
 mod trace;
+mod values;
 
 use crate::http::publish::json::NewRecord;
 use crate::http::publish::lines::Lines;
@@ -22,6 +23,7 @@ use crate::http::serve::{App, Call, Segments};
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, partly, unavailable};
 use crate::service::publish;
+use crate::service::publish::validation::is_validated;
 use crate::service::publish::{Append, together};
 use crate::service::topics::Topic;
 use axum::extract::State;
@@ -34,9 +36,9 @@ use options::{PublishOptions, wanted};
 use pieces::push;
 use pubsub_core::dedup::{Claim, Layout};
 use pubsub_core::feature::Feature;
-use pubsub_core::ids::LeaderEpoch;
+use pubsub_core::ids::{LeaderEpoch, Offset};
 use pubsub_core::limits::PRODUCER_BATCHES_MAX;
-use pubsub_core::partition::Appended;
+use pubsub_core::partition::{Appended, ONLY_IF_DUPLICATE};
 use pubsub_core::quota::Rate;
 use pubsub_core::record::{Batch, BatchBuilder, Producer};
 use pubsub_core::wire::client::{
@@ -44,10 +46,11 @@ use pubsub_core::wire::client::{
     PublishedBatch, PublishedMany,
 };
 use pubsub_core::wire::delayed::Scheduled;
-use pubsub_core::wire::error::Problem;
+use pubsub_core::wire::error::{Problem, ProblemCode};
 use serde::Serialize;
 use tokio::time::Instant;
 use trace::Trace;
+use values::InvalidRecord;
 
 /// Fills a result until its record is published.
 const UNPLACED: Placed = Placed {
@@ -103,7 +106,8 @@ const UNPLACED: Placed = Placed {
         (status = 412, description = "UNEXPECTED_END", body = Problem),
         (status = 413, description = "RECORD_TOO_LARGE, BODY_TOO_LARGE", body = Problem),
         (status = 415, description = "UNSUPPORTED_MEDIA_TYPE", body = Problem),
-        (status = 422, description = "VALIDATION_FAILED, UNSUPPORTED, IDEMPOTENCY_KEY_REUSED", body = Problem),
+        (status = 422, description = "VALIDATION_FAILED, also for a value that the topic's validation rejects; UNSUPPORTED; \
+            IDEMPOTENCY_KEY_REUSED", body = Problem),
         (status = 503, description = "Nothing was written: NOT_ENOUGH_REPLICAS, NOT_LEADER, OVERLOADED, \
             UNAVAILABLE, BROKER_UNREACHABLE", body = Problem),
         (status = 504, description = "The records may or may not be stored: COMMIT_TIMEOUT, \
@@ -185,9 +189,24 @@ pub(crate) async fn publish(
         producer,
         claim,
         trace,
+        invalid: None,
         cx: &bytes.cx,
     };
     at.allow_kafka_form(&body).await?;
+    let body = at.formatted_body(body)?;
+
+    let invalid = match is_validated(&topic) {
+        true => Box::pin(at.validate(&body, &bytes.body)).await?,
+        false => None,
+    };
+    let at = Publish {
+        invalid: invalid.as_ref(),
+        ..at
+    };
+    if let Some(rejection) = at.rejection().filter(|_| !at.may_be_retry(&body)) {
+        return Err(rejection);
+    }
+
     let body = at.traced_body(body);
     if let Some(schedule) = wanted.schedule {
         return Box::pin(at.publish_delayed(body, schedule)).await;
@@ -247,6 +266,7 @@ struct Publish<'a> {
     /// such a key.
     claim: Option<&'a Claim>,
     trace: Option<&'a Trace>,
+    invalid: Option<&'a InvalidRecord>,
     cx: &'a Context,
 }
 
@@ -255,7 +275,7 @@ impl Publish<'_> {
         self.check_place(self.producer.is_some(), record.key.is_some())?;
         let partition = self.choose(record.key.as_deref(), self.app.turn());
         let mut builder = BatchBuilder::new();
-        push(&mut builder, &record);
+        push(&mut builder, &record, self.format());
         self.sign(&mut builder, 0)?;
         let appended = self
             .append(
@@ -263,6 +283,7 @@ impl Publish<'_> {
                 self.build(builder, [&record])?.claimed(self.claim, 0),
             )
             .await?;
+        self.report_invalid(|_| Some((partition, appended.base_offset)));
         let epoch = appended.leader_epoch;
         let published = Published {
             topic: self.topic.name.to_string(),
@@ -289,6 +310,7 @@ impl Publish<'_> {
         self.check_place(batch.producer().is_some(), false)?;
         let partition = self.choose(None, self.app.turn());
         let appended = self.append(partition, batch.claimed(self.claim, 0)).await?;
+        self.report_invalid(|index| Some((partition, appended.base_offset + index as Offset)));
         let epoch = appended.leader_epoch;
         let published = PublishedBatch {
             topic: self.topic.name.to_string(),
@@ -330,6 +352,7 @@ impl Publish<'_> {
     }
 
     fn placed(&self, results: Vec<Placed>, duplicate: bool) -> Response {
+        self.report_invalid(|index| Some((results[index].partition, results[index].offset)));
         let body = PublishedMany {
             topic: self.topic.name.to_string(),
             results,
@@ -499,20 +522,46 @@ impl Publish<'_> {
         Ok(())
     }
 
+    fn rejection(&self) -> Option<ServiceError> {
+        self.invalid.and_then(InvalidRecord::rejection)
+    }
+
+    /// Returns whether leaders could recognize the request as a repetition of a stored one.
+    fn may_be_retry(&self, body: &Body<'_>) -> bool {
+        let has_producer = matches!(body, Body::Batch { plain, .. } if plain.producer().is_some());
+        has_producer || self.producer.is_some() || self.claim.is_some()
+    }
+
+    /// Returns the offset at which the request's batches must be appended. A request with a rejected
+    /// record stores nothing, but succeeds if it was stored before the topic's schema changed.
+    fn expected_offset(&self) -> Option<Offset> {
+        match self.rejection() {
+            Some(_) => Some(ONLY_IF_DUPLICATE),
+            None => self.wanted.expected_offset,
+        }
+    }
+
+    /// Returns the real cause of an append's error.
+    fn cause_of(&self, error: ServiceError) -> ServiceError {
+        match self.rejection() {
+            Some(mut rejection) if error.code() == ProblemCode::UnexpectedEnd => {
+                rejection.0.ambiguous = error.0.ambiguous;
+                rejection
+            }
+            _ => error,
+        }
+    }
+
     async fn append(&self, partition: u32, batch: Batch) -> ServiceResult<Appended> {
-        let PublishOptions {
-            acks,
-            expected_offset,
-            ..
-        } = self.wanted;
         let append = Append {
             service: self.app,
             cx: self.cx,
             topic: self.topic,
-            acks,
-            expected_offset,
+            acks: self.wanted.acks,
+            expected_offset: self.expected_offset(),
             deadline: self.deadline,
         };
-        append.run(partition, batch).await
+        let appended = append.run(partition, batch).await;
+        appended.map_err(|error| self.cause_of(error))
     }
 }

@@ -14,6 +14,7 @@ use pubsub_core::group::redrive::Exclusion;
 use pubsub_core::ids::GroupId;
 use pubsub_core::limits::REDRIVE_STEP_LETTERS;
 use pubsub_core::wire::error::Problem;
+use pubsub_core::wire::formats::Formats;
 use pubsub_core::wire::redrive::{
     DeadLetterPage, DiscardRequest, Discarded, RedriveRequest, Redriven,
 };
@@ -57,9 +58,10 @@ pub(crate) async fn list_dead_letters(
         after: query.text("after").map(str::to_owned),
     };
     query.finish()?;
+    let requested = call.formats(&app).await?;
     let cx = call.cx;
     let listing = list(&app, &cx, &group, &request).await?;
-    let body = write_page(&group, &listing);
+    let body = write_page(&group, &listing, requested.or(listing.formats));
     Ok(leased(listing.lease, "application/json", body))
 }
 
@@ -122,7 +124,7 @@ pub(crate) async fn discard_dead_letters(
 }
 
 /// Serializes `listing` as the JSON of a [`DeadLetterPage`].
-fn write_page(group: &GroupId, listing: &Listing) -> Vec<u8> {
+fn write_page(group: &GroupId, listing: &Listing, formats: Formats) -> Vec<u8> {
     let mut out = b"{\"group\":".to_vec();
     write_value(&mut out, group.as_str());
     out.extend_from_slice(b",\"topic\":");
@@ -134,7 +136,7 @@ fn write_page(group: &GroupId, listing: &Listing) -> Vec<u8> {
         if index > 0 {
             out.push(b',');
         }
-        write_entry(&mut out, entry);
+        write_entry(&mut out, entry, formats);
     }
     out.push(b']');
     if let Some(next) = &listing.next {
@@ -153,6 +155,7 @@ fn write_entry(
         redriven,
         exclusion,
     }: &Entry,
+    formats: Formats,
 ) {
     out.extend_from_slice(b"{\"reason\":");
     write_value(out, &letter.reason);
@@ -166,7 +169,7 @@ fn write_entry(
         None => {}
     }
     let start = out.len();
-    write_record(out, *partition, &letter.record(), Layout::Document);
+    write_record(out, *partition, &letter.record(), formats, Layout::Document);
     // Replace the record's opening brace with a comma, so that its fields continue this object.
     out[start] = b',';
 }

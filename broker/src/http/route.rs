@@ -52,6 +52,7 @@ pub(super) struct Properties {
     pub(super) is_changed_by_controller: bool,
     pub(super) checks_owner: bool,
     pub(super) selects_partition: bool,
+    pub(super) returns_records: bool,
     pub(super) adds_to_tenant: bool,
     pub(super) ignores_body: bool,
     pub(super) amend_changes: Option<fn(&mut Operation)>,
@@ -71,6 +72,7 @@ impl Properties {
         is_changed_by_controller: false,
         checks_owner: false,
         selects_partition: false,
+        returns_records: false,
         adds_to_tenant: false,
         ignores_body: false,
         amend_changes: None,
@@ -230,6 +232,13 @@ impl Route {
     /// with `PARTITION_NOT_FOUND`.
     pub(super) fn selects_partition(mut self) -> Self {
         self.properties.selects_partition = true;
+        self
+    }
+
+    /// Declares in the OpenAPI document that the route's `GET` accepts the parameters
+    /// `value_format` and `key_format`.
+    pub(super) fn returns_records(mut self) -> Self {
+        self.properties.returns_records = true;
         self
     }
 

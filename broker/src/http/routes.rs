@@ -35,19 +35,26 @@ fn records() -> Vec<Route> {
             delayed::list_delayed => Consume,
             delayed::cancel_all_delayed => ManageTopic,
         )
+        .returns_records()
         .audited()
         .ignores_body(),
         route!(delayed::cancel_delayed => Publish).ignores_body(),
         route!(read::records::records => Consume)
+            .returns_records()
             .serves_end_users()
             .selects_partition(),
         route!(read::stream::stream => Consume)
+            .returns_records()
             .serves_end_users()
             .selects_partition(),
-        route!(read::stream::stream_topics => Token),
-        route!(read::poll::poll => Consume).serves_end_users(),
+        route!(read::stream::stream_topics => Token).returns_records(),
+        route!(read::poll::poll => Consume)
+            .returns_records()
+            .serves_end_users(),
         route!(tokens::issue_token => Consume),
-        route!(read::key::look_up => Consume).serves_end_users(),
+        route!(read::key::look_up => Consume)
+            .returns_records()
+            .serves_end_users(),
         // The empty key needs its own route, because `{key}` does not match an empty segment.
         Route::get(
             "/topics/{topic}/keys/",
@@ -83,10 +90,10 @@ fn group_administration() -> Vec<Route> {
         route!(groups::lag::group_lag => DescribeGroup),
         route!(groups::reset::reset => ManageGroup),
         route!(work::jobs::list_jobs => Consume),
-        route!(work::jobs::find_job => Consume),
+        route!(work::jobs::find_job => Consume).returns_records(),
         route!(work::jobs::retry_jobs => ManageGroup),
         route!(work::jobs::cancel_jobs => ManageGroup),
-        route!(redrive::list_dead_letters => Consume),
+        route!(redrive::list_dead_letters => Consume).returns_records(),
         route!(redrive::redrive => Consume).adds_to_tenant(),
         route!(redrive::discard_dead_letters => ManageGroup),
     ];

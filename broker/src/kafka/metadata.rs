@@ -41,12 +41,12 @@ impl Conversation {
         let (wanted, options) = requests::metadata(request, v)?;
         // If this broker has no cluster metadata yet, close the connection so that the client tries
         // another broker. An empty response would wrongly indicate that there are no topics.
-        let image = self
-            .kafka
-            .service
-            .image()
-            .await
-            .map_err(|_| Ended::NotJoined)?;
+        let service = &self.kafka.service;
+        let image = match wanted {
+            WantedTopics::All => Box::pin(service.confirmed_image()).await,
+            WantedTopics::Names(_) | WantedTopics::Ids(_) => service.image().await,
+        };
+        let image = image.map_err(|_| Ended::NotJoined)?;
         let missing = match &wanted {
             WantedTopics::Names(names) if self.kafka.creates(options) => {
                 let creatable = names.iter().filter_map(|name| creatable(name));

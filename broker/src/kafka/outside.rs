@@ -89,13 +89,14 @@ impl Conversation {
             } else {
                 let appended = append.await;
                 // After most failures, reject the producer's later batches until it resends the
-                // failed one. Do not do so after an error about the sequence number or the
-                // transaction, because the client might never resend that batch.
+                // failed one. Do not do so after an error about the sequence number, the
+                // transaction or an invalid value, because the client might never resend that batch.
                 let decided = matches!(
                     appended,
                     Ok(_)
                         | Err(AppendError::Duplicate
                             | AppendError::OutOfOrder { .. }
+                            | AppendError::UnexpectedEnd { .. }
                             | AppendError::NotInTransaction)
                 );
                 (appended, producer.filter(|_| !decided))

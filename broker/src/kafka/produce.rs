@@ -9,6 +9,7 @@ use super::{Begun, Conversation, Kafka, millis, topic_code};
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::ServiceError;
+use crate::service::publish::validation::{self, Invalid, Values};
 use crate::service::publish::{AppendOptions, Appending};
 use crate::service::read::offsets::log_start_here;
 use crate::service::topics::Topic;
@@ -25,7 +26,7 @@ use pubsub_core::kafka::{Code, TopicKey, requests};
 use pubsub_core::limits::{
     BATCH_BYTES_MAX, BATCH_RECORDS_MAX, RECORD_BYTES_MAX, REQUEST_TIMEOUT_MS_MAX,
 };
-use pubsub_core::partition::{Acks, AppendError};
+use pubsub_core::partition::{Acks, AppendError, ONLY_IF_DUPLICATE};
 use pubsub_core::quota::Rate;
 use pubsub_core::record::{Batch, KafkaBatchError, Producer, check_record_size};
 use pubsub_core::wire::error::ProblemCode;
@@ -64,6 +65,14 @@ struct Pending {
     append: Appending,
     uses_append_time: bool,
     log_start: Option<Offset>,
+    invalid: Option<Box<InvalidBatch>>,
+}
+
+/// What is needed to reject or report the first invalid record of a batch.
+struct InvalidBatch {
+    service: Service,
+    partition: u32,
+    record: Invalid,
 }
 
 /// The state of a submitted batch: `Ok` if the batch is in flight, or `Err` with the response for
@@ -103,6 +112,17 @@ fn failed(error: &ServiceError) -> Produced {
     refused(topic_code(error), error.0.detail.to_string())
 }
 
+fn rejected(invalid: &Invalid) -> Produced {
+    let Invalid {
+        index, violation, ..
+    } = invalid;
+    let why = format!("record {index} of the batch was rejected, because {violation}");
+    Produced {
+        invalid_record: i32::try_from(*index).ok(),
+        ..refused(Code::InvalidRecord, why)
+    }
+}
+
 impl Conversation {
     /// Submits the batches in order, and returns a future that waits for their acknowledgement.
     pub(super) async fn produce(
@@ -125,6 +145,7 @@ impl Conversation {
             acks,
             timeout,
             forward,
+            expected_offset: None,
         });
         let verdict = self.verify(&produce, version).await;
 
@@ -189,7 +210,7 @@ impl Conversation {
         index: i32,
         records: &[u8],
         verdict: &Verdict,
-        options: AppendOptions,
+        mut options: AppendOptions,
     ) -> Submitted {
         let service = self.kafka.service.clone();
         let topic = self.topic_by_key(key, Service::topic_to_publish);
@@ -210,7 +231,24 @@ impl Conversation {
         } else {
             None
         };
-        let mut batch = self.check_batch(&topic, at, records).await?;
+        let (mut batch, uncompressed_bytes) = self.check_batch(&topic, at, records).await?;
+
+        let mut invalid = None;
+        if validation::is_validated(&topic) {
+            let values = Values::Batch(batch.clone(), uncompressed_bytes);
+            let found = Box::pin(validation::first_invalid(
+                &service, &self.cx, &topic, values,
+            ));
+            invalid = found.await.map_err(|error| failed(&error))?;
+        }
+        if let Some(record) = invalid.as_ref().filter(|it| it.is_rejected) {
+            if batch.producer().is_none() {
+                return Err(rejected(record));
+            }
+            // The batch may have been stored before the topic's schema changed.
+            options.expected_offset = Some(ONLY_IF_DUPLICATE);
+        }
+
         if let Some(number) = transaction_number {
             batch = batch.verified(number);
         }
@@ -231,6 +269,13 @@ impl Conversation {
             append,
             uses_append_time: topic.entry.config.uses_append_time(),
             log_start: log_start_here(&service, at),
+            invalid: invalid.map(|record| {
+                Box::new(InvalidBatch {
+                    service,
+                    partition: at.partition,
+                    record,
+                })
+            }),
         })
     }
 
@@ -241,7 +286,7 @@ impl Conversation {
         topic: &Topic,
         at: TopicPartition,
         records: &[u8],
-    ) -> Result<Batch, Produced> {
+    ) -> Result<(Batch, usize), Produced> {
         let producer = Producer::of_kafka(records);
         let rejected_first = self.producing.too_large.get(&at).copied();
         if is_early(rejected_first, producer) {
@@ -262,9 +307,9 @@ impl Conversation {
             }
         }
 
-        let batch = batch?;
+        let (batch, uncompressed_bytes) = batch?;
         check_timestamps(topic, &batch)?;
-        Ok(batch)
+        Ok((batch, uncompressed_bytes))
     }
 }
 
@@ -292,13 +337,14 @@ fn check_timestamps(topic: &Topic, batch: &Batch) -> Result<(), Produced> {
 }
 
 impl Kafka {
-    /// Checks a batch, and returns it in a form that every broker of the cluster can read.
+    /// Checks a batch, and returns it in a form that every broker of the cluster can read, with
+    /// its uncompressed size.
     async fn storable(
         &self,
         cx: &Context,
         topic: &Topic,
         records: &[u8],
-    ) -> Result<Batch, Produced> {
+    ) -> Result<(Batch, usize), Produced> {
         let config = &topic.entry.config;
         let is_transactional = producer_of(records).is_some();
         let parsed = Batch::of_kafka_within(records, is_transactional, config.batch_bytes_max());
@@ -353,12 +399,13 @@ impl Kafka {
         }
 
         if self.service.reaches(Feature::KafkaBatches) {
-            return Ok(sent);
+            return Ok((sent, sizes.uncompressed_bytes));
         }
 
         // Some brokers of the cluster may not be able to read Kafka's batch format yet, so convert
         // the batch to Pubsub's own format.
         sent.plain_of_kafka(true)
+            .map(|plain| (plain, sizes.uncompressed_bytes))
             .map_err(|error| refused(Code::CorruptMessage, error.to_string()))
     }
 }
@@ -370,7 +417,26 @@ async fn outcome(submitted: Submitted) -> Produced {
         Err(refusal) => return refusal,
     };
 
-    match pending.append.await {
+    let appended = pending.append.await;
+    match (pending.invalid.as_deref(), &appended) {
+        (Some(invalid), Err(AppendError::UnexpectedEnd { .. })) => {
+            return rejected(&invalid.record);
+        }
+        (
+            Some(InvalidBatch {
+                service,
+                partition,
+                record,
+            }),
+            Ok(stored),
+        ) if !stored.duplicate => {
+            let place = (*partition, stored.base_offset + record.index as Offset);
+            validation::report(service, &pending.topic, &record.violation, Some(place));
+        }
+        _ => {}
+    }
+
+    match appended {
         Ok(appended) => Produced {
             base_offset: Some(appended.base_offset),
             append_time_ms: pending.uses_append_time.then_some(appended.timestamp_ms),

@@ -17,6 +17,7 @@ use crate::service::context::Context;
 use crate::service::error::{
     ServiceError, ServiceResult, invalid_name, refusal, topic_not_found, unavailable,
 };
+use crate::service::publish::validation::check_schema;
 use crate::service::router::Operation;
 use crate::service::router::attempts::{Attempts, Destination};
 use crate::service::topics::Topic;
@@ -31,7 +32,7 @@ use pubsub_core::mirror::wire::Action;
 use pubsub_core::peer::request::Propose;
 use pubsub_core::peer::{Applied, Change, TopicChange};
 use pubsub_core::record::raises_record_limit;
-use pubsub_core::wire::admin::TopicCreation;
+use pubsub_core::wire::admin::{TopicCreation, TopicPatch};
 use pubsub_core::wire::error::{FieldError, Problem, ProblemCode};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -98,7 +99,7 @@ pub(crate) async fn check_change(
     cx: &Context,
     change: &Change,
 ) -> ServiceResult<Option<Arc<TopicEntry>>> {
-    permit(service, cx, change)?;
+    permit(service, cx, change).await?;
     if let Some(feature) = required_feature(service, change) {
         service
             .await_level(feature, Instant::now() + COMMITTED_WAIT)
@@ -146,10 +147,10 @@ pub(crate) async fn change_all(
     changes: &[Change],
     deadline: Instant,
 ) -> ServiceResult<Results> {
-    let checked: Vec<_> = changes
-        .iter()
-        .map(|change| permit(service, cx, change))
-        .collect();
+    let mut checked = Vec::with_capacity(changes.len());
+    for change in changes {
+        checked.push(permit(service, cx, change).await);
+    }
 
     // If the check of any change failed with a transient error, fail the whole request so that
     // the client can retry it.
@@ -187,11 +188,17 @@ pub(crate) async fn change_all(
 }
 
 /// Validates and authorizes a change.
-fn permit(service: &Service, cx: &Context, change: &Change) -> ServiceResult<()> {
+async fn permit(service: &Service, cx: &Context, change: &Change) -> ServiceResult<()> {
     validate(change)?;
     authorize(cx, change)?;
     may_place(service, cx, change)?;
-    check_replica_counts(service, cx, change)
+    check_replica_counts(service, cx, change)?;
+
+    let Some(schema) = value_settings(change).and_then(|it| it.schema.flatten()) else {
+        return Ok(());
+    };
+    control::check_schema_size(&schema).map_err(|refused| refusal(&refused))?;
+    Box::pin(check_schema(service, &schema)).await
 }
 
 /// Sends changes to the controller. Retries while no controller is available.
@@ -216,6 +223,11 @@ async fn route(
     if changes.iter().any(names_key_index) {
         service
             .require_level(Feature::KeyHistoryIndex, "the setting index_keys")
+            .await?;
+    }
+    if changes.iter().any(|it| value_settings(it).is_some()) {
+        service
+            .require_level(Feature::ValueFormats, "formats and validation")
             .await?;
     }
     if changes.iter().any(|it| retention_groups(it).is_some()) {
@@ -291,6 +303,9 @@ async fn route(
 /// Returns the feature that the cluster must have enabled before it can store a change, or
 /// `None` if the change needs no such feature.
 fn required_feature(service: &Service, change: &Change) -> Option<Feature> {
+    if value_settings(change).is_some() {
+        return Some(Feature::ValueFormats);
+    }
     if names_key_index(change) {
         return Some(Feature::KeyHistoryIndex);
     }
@@ -581,6 +596,24 @@ fn names_key_index(change: &Change) -> bool {
         },
         _ => false,
     }
+}
+
+/// Returns the settings of a change, if they have a format, validation or a schema.
+fn value_settings(change: &Change) -> Option<TopicPatch> {
+    let settings = match change {
+        Change::Topic { change, .. } => match &**change {
+            TopicChange::Create { request, .. } => request.settings(),
+            TopicChange::Alter { settings, .. } => settings.clone(),
+            _ => return None,
+        },
+        Change::Mirror { change, .. } => match &change.action {
+            Action::Follow(follow) => TopicPatch::like(&follow.settings.config.clone().into()),
+            Action::Update { settings, .. } => TopicPatch::like(&settings.config.clone().into()),
+            _ => return None,
+        },
+        _ => return None,
+    };
+    settings.describes_values().then_some(settings)
 }
 
 /// What the audit log records about a change.

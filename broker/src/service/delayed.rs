@@ -27,6 +27,7 @@ use pubsub_core::limits::{DELAY_TOPIC, POLL_BYTES_MAX};
 use pubsub_core::quota::Rate;
 use pubsub_core::record::{Batch, Record};
 use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::wire::formats::Formats;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
@@ -48,6 +49,8 @@ pub(crate) struct PendingPage {
     pub(crate) count: u64,
     pub(crate) publishes: Vec<PendingPublish>,
     pub(crate) next: Option<Cursor>,
+    /// The topic's formats.
+    pub(crate) formats: Formats,
     pub(crate) lease: Lease,
 }
 
@@ -111,6 +114,7 @@ pub(crate) async fn list_delayed(
         count,
         publishes,
         next: plan.next,
+        formats: topic.entry.config.formats(),
         lease,
     })
 }

@@ -40,7 +40,7 @@ const ITEMS_AT_ONCE: usize = 64;
 
 /// Lists the visible topics that were ever frozen or a mirror, or with `all` every visible topic.
 pub(crate) async fn list(service: &Service, cx: &Context, all: bool) -> ServiceResult<Listing> {
-    let image = service.image().await?;
+    let image = service.confirmed_image().await?;
     // The metadata of a broker that has not registered may lack topics, or have old modes.
     if !service.broker.status().registered {
         return Err(unavailable("this broker has not joined the cluster yet"));

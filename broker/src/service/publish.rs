@@ -1,6 +1,7 @@
 //! Appending a batch at its partition's leader, whether local or remote.
 
 pub(crate) mod dedup;
+pub(crate) mod validation;
 
 use crate::cluster::replicas::OnlyIf;
 use crate::peer::link::LinkError;
@@ -73,19 +74,24 @@ impl Service {
         batch: Batch,
         timeout: Duration,
     ) -> ServiceResult<Appended> {
-        let append = Append {
-            service: self,
+        Append::internal(self, topic, timeout)
+            .run(partition, batch)
+            .await
+    }
+}
+
+impl<'a> Append<'a> {
+    fn internal(service: &'a Service, topic: &'a Topic, timeout: Duration) -> Self {
+        Self {
+            service,
             cx: &SYSTEM,
             topic,
             acks: Acks::All,
             expected_offset: None,
             deadline: Instant::now() + timeout,
-        };
-        append.run(partition, batch).await
+        }
     }
-}
 
-impl Append<'_> {
     /// Appends a batch at the partition's leader, which may be this broker or another broker.
     ///
     /// Transient failures that are known to have stored nothing are retried until the deadline. A
@@ -332,6 +338,8 @@ pub(crate) struct AppendOptions {
     pub(crate) timeout: Duration,
     /// Whether the batch is forwarded if another broker leads the partition.
     pub(crate) forward: bool,
+    /// If set, append only if the log end equals this offset.
+    pub(crate) expected_offset: Option<Offset>,
 }
 
 /// Methods that make a single attempt to append, for clients that retry on their own. These clients
@@ -359,6 +367,7 @@ impl Service {
             acks,
             timeout,
             forward,
+            expected_offset,
         } = options;
 
         cx.may_publish(topic.name.as_str())?;
@@ -369,9 +378,13 @@ impl Service {
 
         let batch = with_timestamp_type(topic, cx.own_batch(batch));
         if !forward {
+            let only_if = OnlyIf {
+                log_end: expected_offset,
+                leader_epoch: None,
+            };
             let appending = self
                 .broker
-                .begin_append(at, batch, acks, OnlyIf::default(), timeout)
+                .begin_append(at, batch, acks, only_if, timeout)
                 .await;
             return Ok(appending.boxed());
         }
@@ -380,14 +393,17 @@ impl Service {
         Ok(Box::pin(async move {
             let remote_leader = service.leader(at).filter(|leader| *leader != service.id);
             let Some(leader) = remote_leader else {
-                return service.broker.append(at, batch, acks, None, timeout).await;
+                return service
+                    .broker
+                    .append(at, batch, acks, expected_offset, timeout)
+                    .await;
             };
 
             let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
             let request = AppendRequest {
                 partition: at,
                 acks,
-                expected_offset: None,
+                expected_offset,
                 timeout_ms,
                 batch,
             };
@@ -420,11 +436,15 @@ impl Service {
         topic: &Topic,
         (delays, partition): (&Topic, u32),
         waiting: Batch,
+        expected_offset: Option<Offset>,
         timeout: Duration,
     ) -> ServiceResult<Appended> {
         cx.may_publish(topic.name.as_str())?;
-        self.append_internal(delays, partition, waiting, timeout)
-            .await
+        let append = Append {
+            expected_offset,
+            ..Append::internal(self, delays, timeout)
+        };
+        append.run(partition, waiting).await
     }
 }
 

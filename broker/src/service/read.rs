@@ -1,6 +1,7 @@
 //! Reading records: from a replica, through polls and streams, and by key.
 
 pub(crate) mod fetch;
+pub(crate) mod formats;
 pub(crate) mod history;
 pub(crate) mod lookup;
 pub(crate) mod offsets;

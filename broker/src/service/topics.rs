@@ -9,11 +9,13 @@ use crate::service::context::{Context, Routing};
 use crate::service::error::{
     ServiceError, ServiceResult, partition_not_found, topic_not_found, unavailable,
 };
+use crate::service::router::Operation;
 use pubsub_core::access::{Action, DEAD_LETTERS, What};
 use pubsub_core::control::image::{Image, TopicEntry};
 use pubsub_core::dedup::Layout;
+use pubsub_core::feature::Feature;
 use pubsub_core::ids::{At, BrokerId, TopicId, TopicName, TopicPartition};
-use pubsub_core::peer::request::Describe;
+use pubsub_core::peer::request::{Describe, ImageVersion};
 use pubsub_core::wire::error::ProblemCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -118,6 +120,22 @@ impl Service {
 
         let found = Box::pin(self.image_where(Instant::now() + IMAGE_WAIT, |_| true)).await;
         found.ok_or_else(not_joined)
+    }
+
+    /// Returns an image with every acknowledged change. While the controller is unreachable, returns
+    /// the newest that this broker has.
+    ///
+    /// # Errors
+    /// As [`Service::image`].
+    pub(crate) async fn confirmed_image(&self) -> ServiceResult<Arc<Image>> {
+        if let Some(controller) = self.controller().filter(|id| *id != self.id)
+            && self.all_support(Feature::ImageVersions)
+            && let Ok(at) = self.ask_within(controller, ImageVersion, IMAGE_WAIT).await
+        {
+            let until = Instant::now() + IMAGE_WAIT;
+            self.image_where(until, |image| image.at >= at).await;
+        }
+        self.image().await
     }
 
     /// Waits for an image that satisfies `fits`. Returns `None` on timeout.
@@ -337,6 +355,14 @@ impl Service {
         valid
             .and_then(|name| Topic::named(&image, &name))
             .ok_or_else(|| topic_not_found(name))
+    }
+}
+
+impl Operation for ImageVersion {
+    type Reply = At;
+
+    async fn run(self, service: &Service) -> ServiceResult<At> {
+        Ok(service.image().await?.at)
     }
 }
 

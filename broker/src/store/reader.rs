@@ -28,7 +28,8 @@ const STEP_BYTES_MAX: u64 = 1 << 20;
 pub(crate) enum Form {
     /// The batches exactly as they are stored. This form is sent to other replicas.
     Stored,
-    /// For consumers: uncompressed, and without placeholders for removed records.
+    /// For consumers: uncompressed, without placeholders for removed records, and with
+    /// [marked](Batch::marked_in) strings.
     Plain,
 }
 
@@ -210,7 +211,7 @@ impl Page {
             let parts = match self.form {
                 Form::Stored => vec![stored],
                 Form::Plain => stored
-                    .dense_in(self.wanted.clone(), self.bytes_max)
+                    .marked_in(self.wanted.clone(), self.bytes_max)
                     .map_err(corrupt)?,
             };
             for batch in parts {

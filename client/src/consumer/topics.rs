@@ -131,6 +131,7 @@ impl TopicsConsumer {
             .query_opt("prefer_replica", self.config.prefer_replica)
             .query("max_records", self.config.max_records)
             .query("timeout_ms", wait.as_millis())
+            .formats(self.transport.formats)
             .patience(wait + RESPONSE_SLACK);
         let sent_at = Instant::now();
         let sent = self

@@ -384,24 +384,38 @@ fn take(waiting: &mut VecDeque<Item>, records_max: usize, bytes_max: usize) -> V
     waiting.drain(..count).collect()
 }
 
-/// Sends a batch and resolves its tickets. Returns whether the batch was delivered.
-async fn deliver(producer: &Producer, partition: LaneId, batch: Vec<Item>) -> bool {
+/// Sends a batch and resolves its tickets. Returns whether all its records were delivered.
+async fn deliver(producer: &Producer, partition: LaneId, mut batch: Vec<Item>) -> bool {
     let oldest = batch.first().map_or_else(Instant::now, |item| item.arrived);
-    match producer
-        .send_many(partition, oldest, batch.iter().map(|item| &item.record))
-        .await
-    {
-        Ok((deliveries, delay_id)) => {
-            for (item, delivery) in batch.into_iter().zip(deliveries) {
-                // Ignore a send error. It only means that the caller dropped its `Ticket` because
-                // it does not need the result.
-                let _ = item.outcome.send(Ok((delivery, delay_id.clone())));
+    let mut is_complete = true;
+    loop {
+        let records = batch.iter().map(|item| &item.record);
+        let error = match producer.send_many(partition, oldest, records).await {
+            Ok((deliveries, delay_id)) => {
+                for (item, delivery) in batch.into_iter().zip(deliveries) {
+                    // Ignore a send error. It only means that the caller dropped its `Ticket`
+                    // because it does not need the result.
+                    let _ = item.outcome.send(Ok((delivery, delay_id.clone())));
+                }
+                return is_complete;
             }
-            true
-        }
-        Err(error) => {
+            Err(error) => error,
+        };
+
+        let Some(index) = error.invalid_record().filter(|index| *index < batch.len()) else {
             fail(batch, &error);
-            false
+            return false;
+        };
+
+        // Nothing was stored, so the other records are sent again: all of them, or if the producer
+        // must halt, those before the invalid one.
+        let halts = producer.config().halt_on_failure;
+        let end = if halts { batch.len() } else { index + 1 };
+        let among_failed = halts.then_some(0);
+        fail(batch.drain(index..end), &error.at_record(among_failed));
+        is_complete = false;
+        if batch.is_empty() {
+            return false;
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use pubsub_api::wire::client::DOT_NAME_PREFIX;
+use pubsub_api::wire::formats::Formats;
 use reqwest::Method;
 use reqwest::header::{HeaderName, HeaderValue};
 use serde::Serialize;
@@ -72,6 +73,12 @@ impl Request {
             Some(value) => self.query(name, value),
             None => self,
         }
+    }
+
+    /// Requests records in these formats.
+    pub(crate) fn formats(mut self, formats: Formats) -> Self {
+        self.query.extend(formats.query());
+        self
     }
 
     /// Adds a header.

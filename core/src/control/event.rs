@@ -279,6 +279,10 @@ pub(super) fn changed_settings(old: &StoredConfig, new: &StoredConfig) -> Vec<St
         ),
         ("compact", old.compact != new.compact),
         ("index_keys", old.index_keys != new.index_keys),
+        ("value_format", old.value_format != new.value_format),
+        ("key_format", old.key_format != new.key_format),
+        ("validation", old.validation != new.validation),
+        ("schema", old.schema != new.schema),
         (
             "max_record_bytes",
             old.max_record_bytes != new.max_record_bytes,

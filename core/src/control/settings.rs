@@ -45,6 +45,10 @@ pub(super) fn settled(
             .clone()
             .unwrap_or(before.retention_groups),
         index_keys: settings.index_keys.unwrap_or(before.index_keys),
+        value_format: settings.value_format.unwrap_or(before.value_format),
+        key_format: settings.key_format.unwrap_or(before.key_format),
+        validation: settings.validation.unwrap_or(before.validation),
+        schema: settings.schema.clone().unwrap_or(before.schema),
         partitioner: before.partitioner,
         dedup_window_ms: before.dedup_window_ms,
         kafka_settings: before.kafka_settings,

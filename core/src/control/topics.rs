@@ -15,10 +15,12 @@ use crate::feature::Feature;
 use crate::ids::{BrokerId, LeaderEpoch, TopicId, TopicName};
 use crate::limits::{
     LARGE_RECORD_BYTES_MAX, METADATA_BYTES_MAX, OWNER_BYTES_MAX, OWNER_DEPTH_MAX, PARTITIONS_MAX,
-    RECORD_BYTES_MAX, REPLICATION_FACTOR_MAX, RETENTION_GROUPS_MAX,
+    RECORD_BYTES_MAX, REPLICATION_FACTOR_MAX, RETENTION_GROUPS_MAX, SCHEMA_BYTES_MAX,
+    SCHEMA_DEPTH_MAX,
 };
 use crate::pool;
 use crate::wire::admin::TopicPatch;
+use crate::wire::formats::{Schema, ValueFormat};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -331,7 +333,7 @@ fn check_metadata_size(
     }
     let added = after - before;
     let total = image.bytes() + added;
-    let advice = "delete unused topics, use fewer partitions, or shorten the owner fields";
+    let advice = "delete unused topics, use fewer partitions, or shorten schemas and owner fields";
     if total > METADATA_BYTES_MAX {
         return Err(conflict(format!(
             "the metadata of all topics would take {total} bytes; the limit is {METADATA_BYTES_MAX}: {advice}"
@@ -496,6 +498,7 @@ pub(super) fn check_config(image: &Image, config: &StoredConfig) -> Result<(), R
     }
     check_retention_groups(image, config)?;
     check_key_index(image, config)?;
+    check_values(image, config)?;
 
     let Some(owner) = &config.owner else {
         return Ok(());
@@ -539,6 +542,57 @@ fn check_key_index(image: &Image, config: &StoredConfig) -> Result<(), Refusal> 
         ));
     }
     check_level(image, Feature::KeyHistoryIndex, "index_keys")
+}
+
+fn check_values(image: &Image, config: &StoredConfig) -> Result<(), Refusal> {
+    if !config.describes_values() {
+        return Ok(());
+    }
+
+    let format = config.value_format;
+    if let Some(schema) = &config.schema {
+        check_schema_size(schema)?;
+        if format != ValueFormat::Json {
+            return Err(invalid(format!(
+                "a schema requires the value_format json, but it is {format}"
+            )));
+        }
+    }
+    if !config.validation.is_default() && !matches!(format, ValueFormat::Json | ValueFormat::Text) {
+        return Err(invalid(format!(
+            "validation requires the value_format json or text: every value is valid as {format}"
+        )));
+    }
+    check_level(image, Feature::ValueFormats, "a format or a schema")
+}
+
+/// Checks that a schema can be stored in the metadata. Whether it compiles is checked beforehand,
+/// because that would delay the controller.
+///
+/// # Errors
+/// Fails if the schema is not an object, or is too large.
+pub fn check_schema_size(schema: &Schema) -> Result<(), Refusal> {
+    let bytes = schema.as_str().len();
+    if bytes > SCHEMA_BYTES_MAX {
+        return Err(invalid(format!(
+            "the schema has {bytes} bytes without white space; the limit is {SCHEMA_BYTES_MAX}"
+        )));
+    }
+
+    let document = schema.to_value();
+    // A document that is too deep to parse is `null`.
+    if document.is_null() || depth(&document) > SCHEMA_DEPTH_MAX {
+        return Err(invalid(format!(
+            "the schema's objects and arrays are nested more than {SCHEMA_DEPTH_MAX} deep: move \
+             parts of it to $defs"
+        )));
+    }
+    if !document.is_object() {
+        return Err(invalid(
+            "the schema must be a JSON object, not a boolean or a string that holds one".to_owned(),
+        ));
+    }
+    Ok(())
 }
 
 fn check_level(image: &Image, feature: Feature, setting: &str) -> Result<(), Refusal> {

@@ -223,6 +223,8 @@ pub struct Produced {
     pub code: Code,
     /// A human-readable error message.
     pub why: Option<String>,
+    /// The index of the record for which the batch was rejected, if it was for one (KIP-467).
+    pub invalid_record: Option<i32>,
     /// The offset of the batch's first record.
     pub base_offset: Option<u64>,
     /// When the leader appended the batch, if the topic uses `LogAppendTime`.
@@ -241,8 +243,11 @@ pub fn produce(to: &mut Writer, v: i16, throttle_ms: i32, all: &ByTopic<Produced
             optional_offset(to, produced.log_start);
         }
         if v >= 8 {
-            to.list(&[], |_, (): &()| {})
-                .nullable_string(produced.why.as_deref());
+            let why = produced.why.as_deref();
+            to.list(produced.invalid_record.as_slice(), |to, index| {
+                to.i32(*index).nullable_string(why).tags();
+            })
+            .nullable_string(why);
         }
     });
     to.i32(throttle_ms).tags();

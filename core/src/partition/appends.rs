@@ -14,6 +14,10 @@ use crate::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, GATHER_BYTES_MAX};
 use crate::record::{Batch, BatchBuilder, HEADER_BYTES};
 use std::collections::BTreeSet;
 
+/// An expected offset that no log reaches. An append with it is never stored, but is acknowledged
+/// if it repeats a stored one.
+pub const ONLY_IF_DUPLICATE: Offset = OFFSET_END + 1;
+
 /// The appends of one partition that are waiting for the next flush.
 #[derive(Debug, Default)]
 pub(super) struct Gathered {

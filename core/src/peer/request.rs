@@ -52,7 +52,7 @@ envelope! {
         CountBytes, Delayed, Describe, DropCached, ExportDelayed, ExportMirror, ExportProgress,
         ExportRecords, Fetch, FindKey, ImportMirror, ImportRecords, LacksTombstones, ListEpochs,
         ListOffset, ListProducers, LookUp, Propose, Purge, ReadLast, ReadRecord, SearchTime, Settle;
-        GroupReports, ListOpenTransactions, Load, ReplicaSizes, TenantUsage
+        GroupReports, ImageVersion, ListOpenTransactions, Load, ReplicaSizes, TenantUsage
     }
 }
 
@@ -273,6 +273,9 @@ pub struct ReplicaSizes;
 /// Summarizes the groups that the receiver coordinates. It must support `Feature::GroupReports`.
 #[derive(Clone)]
 pub struct GroupReports;
+
+/// Asks for the version of the receiver's image. It must support `Feature::ImageVersions`.
+pub struct ImageVersion;
 
 /// Asks for the receiver's load statistics.
 pub struct Load;

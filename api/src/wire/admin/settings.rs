@@ -4,6 +4,7 @@ use super::{Partitioner, present};
 use crate::ids::{BrokerId, GroupId};
 use crate::record::Compression;
 use crate::topic::TopicConfig;
+use crate::wire::formats::{KeyFormat, Schema, Validation, ValueFormat};
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -52,7 +53,7 @@ pub struct TopicPatch {
     /// Delete a record once all of these groups have finished it, instead of by age; at most 32. `[]` or `null` for none.
     #[serde(
         default,
-        deserialize_with = "null_as_empty",
+        deserialize_with = "null_as_default",
         skip_serializing_if = "Option::is_none"
     )]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<String>>))]
@@ -63,6 +64,31 @@ pub struct TopicPatch {
     /// Index the records of each key, so that reads by key need not scan the topic. Not allowed with `compact`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub index_keys: Option<bool>,
+    /// How values are returned over HTTP, and what validation requires of them.
+    #[serde(
+        default,
+        deserialize_with = "null_as_default",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub value_format: Option<ValueFormat>,
+    /// How keys are returned over HTTP.
+    #[serde(
+        default,
+        deserialize_with = "null_as_default",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub key_format: Option<KeyFormat>,
+    /// What happens to a value that does not match `value_format` or `schema`. Requires the format `json` or `text`.
+    #[serde(
+        default,
+        deserialize_with = "null_as_default",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub validation: Option<Validation>,
+    /// The JSON Schema of the values, of at most 32 KiB; `null` removes it. Requires the format `json`.
+    #[serde(default, with = "present", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<serde_json::Value>))]
+    pub schema: Option<Option<Schema>>,
     /// Reject records larger than this; `null` for the global limit.
     #[serde(default, with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>))]
@@ -109,6 +135,10 @@ impl TopicPatch {
             retention_groups: Some(config.retention_groups()).filter(|groups| !groups.is_empty()),
             compact: config.compact.then_some(true),
             index_keys: config.index_keys().then_some(true),
+            value_format: Some(config.value_format()).filter(|it| !it.is_default()),
+            key_format: Some(config.key_format()).filter(|it| !it.is_default()),
+            validation: Some(config.validation()).filter(|it| !it.is_default()),
+            schema: config.schema().map(Some),
             max_record_bytes: config.max_record_bytes.map(Some),
             compression: config.compression.map(Some),
             unclean_election: config.unclean_election.then_some(true),
@@ -117,6 +147,14 @@ impl TopicPatch {
             dedup_window_ms: config.dedup_window_ms.map(Some),
             kafka_settings: kafka_settings.collect(),
         }
+    }
+
+    /// Returns whether the patch has a format, validation or a schema.
+    pub fn describes_values(&self) -> bool {
+        self.value_format.is_some()
+            || self.key_format.is_some()
+            || self.validation.is_some()
+            || self.schema.is_some()
     }
 
     setters! {
@@ -128,6 +166,10 @@ impl TopicPatch {
         with_retention_groups(retention_groups: Option<BTreeSet<GroupId>>);
         with_compact(compact: Option<bool>);
         with_index_keys(index_keys: Option<bool>);
+        with_value_format(value_format: Option<ValueFormat>);
+        with_key_format(key_format: Option<KeyFormat>);
+        with_validation(validation: Option<Validation>);
+        with_schema(schema: Option<Option<Schema>>);
         with_max_record_bytes(max_record_bytes: Option<Option<u64>>);
         with_compression(compression: Option<Option<Compression>>);
         with_unclean_election(unclean_election: Option<bool>);
@@ -168,7 +210,7 @@ pub struct TopicCreation {
     /// Delete a record once all of these groups have finished it, instead of by age; at most 32. Default none.
     #[serde(
         default,
-        deserialize_with = "null_as_empty",
+        deserialize_with = "null_as_default",
         skip_serializing_if = "Option::is_none"
     )]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<String>>))]
@@ -179,6 +221,19 @@ pub struct TopicCreation {
     /// Index the records of each key, so that reads by key need not scan the topic. Not allowed with `compact`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub index_keys: Option<bool>,
+    /// How values are returned over HTTP, and what validation requires of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub value_format: Option<ValueFormat>,
+    /// How keys are returned over HTTP.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_format: Option<KeyFormat>,
+    /// What happens to a value that does not match `value_format` or `schema`. Requires the format `json` or `text`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub validation: Option<Validation>,
+    /// The JSON Schema of the values, of at most 32 KiB. Requires the format `json`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<serde_json::Value>))]
+    pub schema: Option<Schema>,
     /// Reject records larger than this. The default and maximum is the global limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_record_bytes: Option<u64>,
@@ -225,6 +280,10 @@ impl TopicCreation {
             retention_groups: settings.retention_groups,
             compact: settings.compact,
             index_keys: settings.index_keys,
+            value_format: settings.value_format,
+            key_format: settings.key_format,
+            validation: settings.validation,
+            schema: settings.schema.flatten(),
             max_record_bytes: settings.max_record_bytes.flatten(),
             compression: settings.compression.flatten(),
             unclean_election: settings.unclean_election,
@@ -247,6 +306,10 @@ impl TopicCreation {
             retention_groups: self.retention_groups.clone(),
             compact: self.compact,
             index_keys: self.index_keys,
+            value_format: self.value_format,
+            key_format: self.key_format,
+            validation: self.validation,
+            schema: self.schema.clone().map(Some),
             max_record_bytes: self.max_record_bytes.map(Some),
             compression: self.compression.map(Some),
             unclean_election: self.unclean_election,
@@ -267,6 +330,10 @@ impl TopicCreation {
         with_retention_groups(retention_groups: Option<BTreeSet<GroupId>>);
         with_compact(compact: Option<bool>);
         with_index_keys(index_keys: Option<bool>);
+        with_value_format(value_format: Option<ValueFormat>);
+        with_key_format(key_format: Option<KeyFormat>);
+        with_validation(validation: Option<Validation>);
+        with_schema(schema: Option<Schema>);
         with_max_record_bytes(max_record_bytes: Option<u64>);
         with_compression(compression: Option<Compression>);
         with_unclean_election(unclean_election: Option<bool>);
@@ -277,12 +344,11 @@ impl TopicCreation {
     }
 }
 
-/// Reads `null` as an empty set, because `null` resets the other settings too.
-fn null_as_empty<'de, D: Deserializer<'de>>(
+/// Reads `null` as the default value, because `null` resets the other settings too.
+fn null_as_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
     from: D,
-) -> Result<Option<BTreeSet<GroupId>>, D::Error> {
-    let groups = Option::<BTreeSet<GroupId>>::deserialize(from)?;
-    Ok(Some(groups.unwrap_or_default()))
+) -> Result<Option<T>, D::Error> {
+    Ok(Some(Option::deserialize(from)?.unwrap_or_default()))
 }
 
 /// Implements `Serialize` and `Deserialize` for a type that has `#[serde(remote = "Self")]`. The

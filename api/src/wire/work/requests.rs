@@ -2,6 +2,7 @@
 
 use crate::ids::{ConsumerId, GroupId};
 use crate::selector::Selector;
+use crate::wire::formats::{KeyFormat, ValueFormat};
 use serde::{Deserialize, Serialize};
 use std::mem::take;
 
@@ -37,6 +38,12 @@ pub struct TakeBody {
     /// The visibility timeout of the delivered records and of those in `renew`, instead of the queue's: 1000 to 43200000 ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ack_wait_ms: Option<u64>,
+    /// The format of the values, instead of the topic's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub value_format: Option<ValueFormat>,
+    /// The format of the keys, instead of the topic's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_format: Option<KeyFormat>,
     /// As in `POST /ack`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub done: Vec<String>,
@@ -79,6 +86,8 @@ impl TakeBody {
             max_records: None,
             timeout_ms: None,
             ack_wait_ms: outcomes.ack_wait_ms,
+            value_format: None,
+            key_format: None,
             done: outcomes.done,
             retry: outcomes.retry,
             dead: outcomes.dead,

@@ -9,6 +9,7 @@ use crate::service::admin::describe::describe;
 use crate::service::admin::{check_creation, creation};
 use crate::service::error::{ServiceResult, invalid_name, topic_not_found};
 use crate::service::groups::retention::retention_warnings;
+use crate::service::publish::validation::schema_warning;
 use axum::extract::State;
 use axum::response::Response;
 use pubsub_core::control::image::{Image, PartitionEntry};
@@ -20,6 +21,7 @@ use pubsub_core::peer::Applied;
 use pubsub_core::record::Compression;
 use pubsub_core::wire::admin::{Partitioner, TopicCreated, TopicCreation};
 use pubsub_core::wire::error::Problem;
+use pubsub_core::wire::formats::{KeyFormat, Validation, ValueFormat};
 use tokio::time::Instant;
 
 /// Response to `POST /admin/topics`.
@@ -49,6 +51,10 @@ pub(crate) struct CreateTopicResponse {
             once all of them have finished it, instead of by age"),
         ("compact" = Option<bool>, Query, description = "Keep only the newest record of each key"),
         ("index_keys" = Option<bool>, Query, description = "Index the records of each key, so that reads by key need not scan the topic"),
+        ("value_format" = Option<ValueFormat>, Query, description = "How values are returned over HTTP; default `auto`"),
+        ("key_format" = Option<KeyFormat>, Query, description = "How keys are returned over HTTP; default `auto`"),
+        ("validation" = Option<Validation>, Query, description = "What happens to a value that does not match the format, or \
+            the `schema` in the body; default `off`"),
         ("max_record_bytes" = Option<u64>, Query, minimum = 1, maximum = 10485760, description = "Refuse \
             records larger than this many bytes; default 1048576"),
         ("compression" = Option<String>, Query, description = "Compression that the leader applies to uncompressed batches: `lz4`, \
@@ -85,7 +91,7 @@ pub(crate) async fn create(State(app): State<App>, whole: Whole) -> ServiceResul
     let owner_uid = query.text("owner_uid").map(str::to_owned);
     let request = asked(&whole, query)?;
     let name = request.name.clone();
-    let names_groups = request.retention_groups.is_some();
+    let may_warn = request.retention_groups.is_some() || request.schema.is_some();
     let change = creation(request, owner_uid, take_ownership, "query")?;
     let (outcome, image) = admin::change(&app, &whole.cx, change, deadline).await?;
     let ready = if ready {
@@ -99,9 +105,10 @@ pub(crate) async fn create(State(app): State<App>, whole: Whole) -> ServiceResul
         created: TopicCreated { ready, ..created },
         warnings: Vec::new(),
     };
-    if names_groups && let Some(entry) = image.topics.get(&outcome.topic) {
+    if may_warn && let Some(entry) = image.topics.get(&outcome.topic) {
         let topic = describe(&app, &whole.cx, &image, outcome.topic, entry);
         response.warnings = retention_warnings(&app, &whole.cx, &topic).await;
+        response.warnings.extend(schema_warning(&topic.config));
     }
     Ok(answer(outcome.at, response))
 }
@@ -193,6 +200,9 @@ fn asked(whole: &Whole, mut query: Query<'_>) -> ServiceResult<TopicCreation> {
     ];
     let compression = query.choice("compression", &codecs, "use lz4, zstd or none");
     request.compression = compression.unwrap_or(request.compression);
+    request.value_format = query.parsed("value_format").or(request.value_format);
+    request.key_format = query.parsed("key_format").or(request.key_format);
+    request.validation = query.parsed("validation").or(request.validation);
     for (name, field) in [
         ("compact", &mut request.compact),
         ("index_keys", &mut request.index_keys),

@@ -47,7 +47,7 @@ pub(crate) async fn topics(
         .unwrap_or(usize::MAX);
     let ends = query.flag("ends");
     query.finish()?;
-    let image = app.image().await?;
+    let image = app.confirmed_image().await?;
     let fits =
         |name: &TopicName| name.as_str() > after.as_str() && name.as_str().starts_with(&prefix);
     let mut shown: Vec<_> = call
@@ -142,7 +142,7 @@ pub(crate) async fn controller(State(app): State<App>) -> Json<ControllerDescrip
 /// Shows the in-sync replicas of every topic.
 #[utoipa::path(get, path = "/admin/isr", tag = "admin", responses((status = 200, description = "By topic", body = IsrOverview)))]
 pub(crate) async fn isr(State(app): State<App>, call: Call) -> ServiceResult<Json<IsrOverview>> {
-    let image = app.image().await?;
+    let image = app.confirmed_image().await?;
     let topics = call.cx.listed_topics(&image, false).map(|(id, entry)| {
         let first = entry.partitions.first();
         let replicas = first
@@ -172,7 +172,7 @@ pub(crate) async fn isr(State(app): State<App>, call: Call) -> ServiceResult<Jso
 /// Lists the brokers.
 #[utoipa::path(get, path = "/admin/brokers", tag = "admin", responses((status = 200, description = "Sorted by id", body = BrokerList)))]
 pub(crate) async fn brokers(State(app): State<App>) -> ServiceResult<Json<BrokerList>> {
-    let image = app.image().await?;
+    let image = app.confirmed_image().await?;
     let controller = app.controller();
     Ok(Json(BrokerList {
         leader_id: controller,
@@ -183,7 +183,7 @@ pub(crate) async fn brokers(State(app): State<App>) -> ServiceResult<Json<Broker
 /// Returns a summary of every topic's placement.
 #[utoipa::path(get, path = "/metadata", tag = "admin", responses((status = 200, description = "By topic", body = Metadata)))]
 pub(crate) async fn metadata(State(app): State<App>, call: Call) -> ServiceResult<Json<Metadata>> {
-    let image = app.image().await?;
+    let image = app.confirmed_image().await?;
     let firsts = || {
         let visible = call.cx.listed_topics(&image, false);
         visible.filter_map(|(_, entry)| Some((entry.name.to_string(), entry.partitions.first()?)))

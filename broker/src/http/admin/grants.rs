@@ -23,7 +23,7 @@ const CLIENT_WITHOUT_SCRAM: &str = "pubsub-client/0.3.";
 
 /// Lists all grants by name. A grant gives tokens, service accounts or OIDC users permissions on topics and groups.
 #[utoipa::path(
-    get, path = "/admin/grants", tag = "admin",
+    get, path = "/admin/grants", operation_id = "list_grants", tag = "admin",
     params(("verifiers" = Option<bool>, Query, description = "Include the verifiers of SCRAM users, for a backup. \
         The request is audited")),
     responses((status = 200, description = "Tokens are shown only as hashes, and SCRAM users by name", body = std::collections::BTreeMap<String, GrantSpec>))
@@ -73,7 +73,7 @@ pub(crate) async fn put(Segments(name): Segments<String>, admin: Admin) -> Servi
 
 /// Revokes a grant.
 #[utoipa::path(
-    delete, path = "/admin/grants/{name}", tag = "admin",
+    delete, path = "/admin/grants/{name}", operation_id = "delete_grant", tag = "admin",
     params(("name" = String, Path, description = "The grant's name")),
     responses(
         (status = 200, description = "The grant is revoked. Open streams and polls that depend on it end \

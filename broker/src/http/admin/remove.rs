@@ -15,7 +15,7 @@ use pubsub_core::wire::error::Problem;
 /// With `if_empty`, the topic is deleted only if every partition's current leader confirms that it has no records. A record that
 /// is published after that confirmation, but before the deletion takes effect, is deleted with the topic.
 #[utoipa::path(
-    delete, path = "/admin/topics/{name}", tag = "admin",
+    delete, path = "/admin/topics/{name}", operation_id = "delete_topic", tag = "admin",
     params(
         ("if_empty" = Option<bool>, Query, description = "Delete the topic only if all of its partitions are \
             empty and no delayed records are waiting to be published to it"),

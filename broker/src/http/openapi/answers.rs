@@ -7,12 +7,19 @@ use pubsub_core::wire::client::BATCH_MEDIA_TYPE;
 use pubsub_core::wire::error::{PROBLEM_JSON, ProblemCode};
 use utoipa::openapi::path::{Operation, Parameter, ParameterBuilder, ParameterIn, PathItem};
 use utoipa::openapi::schema::{
-    AnyOfBuilder, KnownFormat, Object, ObjectBuilder, Schema, SchemaFormat, Type,
+    AnyOfBuilder, KnownFormat, ObjectBuilder, Schema, SchemaFormat, Type,
 };
+use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{Content, ContentBuilder, OpenApi, Ref, RefOr, Required, ResponseBuilder};
+
+const TOKEN_SCHEME: &str = "token";
 
 /// Adds to each operation the errors and parameters that follow from its route and method.
 pub(super) fn complete(openapi: &mut OpenApi, routes: &RouteIndex) {
+    let bearer = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
+    let components = openapi.components.get_or_insert_default();
+    components.add_security_scheme(TOKEN_SCHEME, bearer);
+
     for (path, item) in &mut openapi.paths.paths {
         let route = routes.get(path);
         for operation in all(item) {
@@ -20,6 +27,7 @@ pub(super) fn complete(openapi: &mut OpenApi, routes: &RouteIndex) {
                 also(operation, ProblemCode::Unauthenticated);
                 also(operation, ProblemCode::Forbidden);
                 also(operation, ProblemCode::RateLimited);
+                needs_token(operation);
             }
             if !route.is_local {
                 also(operation, ProblemCode::Unavailable);
@@ -32,6 +40,9 @@ pub(super) fn complete(openapi: &mut OpenApi, routes: &RouteIndex) {
             describe_path(operation, path);
             name_media_type(operation);
             show_bytes(operation);
+        }
+        if let Some(operation) = item.get.as_mut().filter(|_| route.returns_records) {
+            has_formats(operation);
         }
         for operation in changes(item) {
             if !route.is_local {
@@ -157,7 +168,7 @@ fn add_parameter(
     place: ParameterIn,
     name: &str,
     description: &str,
-    schema: Object,
+    schema: impl Into<RefOr<Schema>>,
 ) {
     let parameters = operation.parameters.get_or_insert_default();
     let is_it = |parameter: &RefOr<Parameter>| match parameter {
@@ -181,6 +192,30 @@ fn add_parameter(
         .build();
     let at = if is_path { 0 } else { parameters.len() };
     parameters.insert(at, RefOr::T(parameter));
+}
+
+/// The empty requirement stands for clusters without authentication.
+fn needs_token(operation: &mut Operation) {
+    let token = SecurityRequirement::new(TOKEN_SCHEME, Vec::<String>::new());
+    operation.security = Some(vec![token, SecurityRequirement::default()]);
+}
+
+fn has_formats(operation: &mut Operation) {
+    for (name, schema, description) in [
+        (
+            "value_format",
+            "ValueFormat",
+            "The format of the values, instead of the topic's",
+        ),
+        (
+            "key_format",
+            "KeyFormat",
+            "The format of the keys, instead of the topic's",
+        ),
+    ] {
+        let schema = Ref::from_schema_name(schema);
+        add_parameter(operation, ParameterIn::Query, name, description, schema);
+    }
 }
 
 fn minds_owner(operation: &mut Operation) {

@@ -36,6 +36,15 @@ pub(super) enum Body<'a> {
 }
 
 impl Body<'_> {
+    /// Returns a binary batch that is compressed as `sent` was.
+    pub(super) fn like(sent: &Batch, plain: Batch) -> Self {
+        let sent = sent
+            .compression()
+            .and_then(|how| plain.compressed(how))
+            .unwrap_or_else(|| plain.clone());
+        Self::Batch { sent, plain }
+    }
+
     /// Rejects records that exceed the topic's size limit `most`.
     ///
     /// # Errors

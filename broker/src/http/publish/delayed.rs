@@ -121,6 +121,7 @@ impl Publish<'_> {
                 )
             }
         };
+        self.report_invalid(|_| None);
         let mut delayed = Scheduled::new(
             self.topic.name.to_string(),
             stored.due_ms,
@@ -243,12 +244,13 @@ impl Publish<'_> {
                 self.topic,
                 (&place.topic, source.partition),
                 waiting,
+                self.expected_offset(),
                 left,
             )
             .await;
         // Report the target partition, because the partition of the internal topic is meaningless
         // to the client.
-        let appended = put.map_err(|error| error.partition(partition))?;
+        let appended = put.map_err(|error| self.cause_of(error).partition(partition))?;
         let due_ms = wait_for.due_ms(appended.timestamp_ms);
         Ok(Stored {
             due_ms,

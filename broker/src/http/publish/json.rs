@@ -15,7 +15,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 /// One record to be appended.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NewRecord<'a> {
     pub(crate) key: Option<Cow<'a, [u8]>>,
     /// The record's headers as the text of a JSON object, or empty if there are none.
@@ -186,19 +186,21 @@ struct Fields<'a> {
     value_encoding: Option<&'a RawValue>,
     key_encoding: Option<&'a RawValue>,
     kafka: Option<&'a RawValue>,
+    json_null: Option<&'a RawValue>,
     records: Option<AtMost<Fields<'a>, JSON_RECORDS_MAX>>,
     /// The name of the first unknown field.
     unknown: Option<Cow<'a, str>>,
 }
 
 /// The fields of a record, most common first.
-const FIELDS: [&str; 6] = [
+const FIELDS: [&str; 7] = [
     "value",
     "key",
     "headers",
     "value_encoding",
     "key_encoding",
     "kafka",
+    "json_null",
 ];
 
 impl<'de> Deserialize<'de> for Fields<'de> {
@@ -226,6 +228,7 @@ impl<'de> Visitor<'de> for FieldsVisitor {
                 "value_encoding" => &mut fields.value_encoding,
                 "key_encoding" => &mut fields.key_encoding,
                 "kafka" => &mut fields.kafka,
+                "json_null" => &mut fields.json_null,
                 "records" => {
                     if fields.records.replace(map.next_value()?).is_some() {
                         return Err(A::Error::duplicate_field("records"));
@@ -287,11 +290,16 @@ impl<'a> Fields<'a> {
         };
         let headers =
             read_headers(self.headers).map_err(|msg| fault("dict_type", "headers", msg))?;
+        let is_json_null = match (self.json_null.map(RawValue::get), value.get()) {
+            (None | Some("null" | "false"), _) => false,
+            (Some("true"), "null") => true,
+            (Some(_), _) => return Err(fault("value_error", "json_null", JSON_NULL)),
+        };
         let (kind, value) = match self.value_encoding.map(RawValue::get) {
             None | Some("null") => {
                 check_json_text(value.get().as_bytes())
                     .map_err(|msg| fault("value_error", "value", msg))?;
-                let kind = if value.get() == "null" {
+                let kind = if value.get() == "null" && !is_json_null {
                     ValueKind::None
                 } else {
                     ValueKind::Json
@@ -343,6 +351,7 @@ impl<'a> Fields<'a> {
             self.value_encoding,
             self.key_encoding,
             self.kafka,
+            self.json_null,
         ];
         let beside = given
             .iter()
@@ -362,6 +371,7 @@ impl<'a> Fields<'a> {
 const BASE64: &str = "not standard base64 with padding";
 const KAFKA: &str = "the kafka field must be an object with the field timestamp_ms; its optional fields are \
     text, json_null and header_order";
+const JSON_NULL: &str = "set this field to true only if the value is null, or omit it";
 const ENCODINGS: &str = "use \"base64\", or omit it";
 
 fn read_key(raw: Option<&RawValue>) -> Result<Option<Cow<'_, [u8]>>, &'static str> {

@@ -9,6 +9,7 @@ use crate::http::serve::call::without_mark;
 use crate::service::error::{ServiceError, ServiceResult};
 use pubsub_core::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
 use pubsub_core::record::{FRAME_BYTES, HEADER_BYTES};
+use std::borrow::Cow;
 
 /// The records of an NDJSON body, divided into consecutive batches. A new batch starts when the
 /// current batch is full, regardless of which partitions the records belong to.
@@ -18,6 +19,8 @@ pub(crate) struct Lines<'a> {
     first: Vec<NewRecord<'a>>,
     /// The unparsed text of each further batch.
     rest: Vec<&'a [u8]>,
+    /// The whole text.
+    body: &'a [u8],
     /// The line terminator.
     end: u8,
     /// The total number of records.
@@ -41,6 +44,7 @@ impl<'a> Lines<'a> {
         // byte, because a JSON string cannot contain it unescaped.
         let end = if body.contains(&b'\n') { b'\n' } else { b'\r' };
         let mut lines = Self {
+            body,
             end,
             ..Self::default()
         };
@@ -109,6 +113,19 @@ impl<'a> Lines<'a> {
                 .into_iter()
                 .map(move |text| again(text, end).collect()),
         )
+    }
+
+    /// Like [`Self::into_batches`], but keeps the lines.
+    pub(crate) fn each_batch(&self) -> impl Iterator<Item = Cow<'_, [NewRecord<'a>]>> {
+        let rest = self.rest.iter().map(|text| again(text, self.end).collect());
+        std::iter::once(Cow::Borrowed(&self.first[..])).chain(rest)
+    }
+
+    /// Returns the line of the record with this index, counted from 1.
+    pub(crate) fn number_of(&self, index: usize) -> usize {
+        let lines = (1..).zip(self.body.split(|byte| *byte == self.end));
+        let mut records = lines.filter(|(_, line)| !is_blank(line));
+        records.nth(index).map_or(0, |(number, _)| number)
     }
 
     /// Calls `visit` with each record and the index of its batch.

@@ -11,6 +11,7 @@ use pubsub_core::quota::Rate;
 use pubsub_core::record::{Batch, BatchBuilder};
 use pubsub_core::wire::admin::Partitioner;
 use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::wire::formats::ValueFormat;
 use std::collections::BTreeMap;
 
 /// The records of one partition, with the index of each in the request.
@@ -34,13 +35,9 @@ fn choose(
     }
 }
 
-pub(super) fn push(builder: &mut BatchBuilder, record: &NewRecord<'_>) {
-    builder.push(
-        record.key.as_deref(),
-        &record.headers,
-        record.kind,
-        &record.value,
-    );
+pub(super) fn push(builder: &mut BatchBuilder, record: &NewRecord<'_>, format: ValueFormat) {
+    let (kind, value) = record.stored_value(format);
+    builder.push(record.key.as_deref(), &record.headers, kind, &value);
 }
 
 impl Publish<'_> {
@@ -58,7 +55,7 @@ impl Publish<'_> {
             let share = shares
                 .entry(self.choose(record.key.as_deref(), turn))
                 .or_default();
-            push(&mut share.builder, record);
+            push(&mut share.builder, record, self.format());
             share.indices.push(first + index);
         }
         let batches = shares.into_iter().map(|(partition, mut share)| {
@@ -117,11 +114,7 @@ impl Publish<'_> {
         let Some(plain) = self.traced(plain) else {
             return body;
         };
-        let sent = sent
-            .compression()
-            .and_then(|how| plain.compressed(how))
-            .unwrap_or_else(|| plain.clone());
-        Body::Batch { sent, plain }
+        Body::like(sent, plain)
     }
 
     fn traced(&self, plain: &Batch) -> Option<Batch> {

@@ -10,6 +10,7 @@ use crate::service::topics::Topic;
 use axum::response::Response;
 use pubsub_core::group::stream::{EventId, append_time, packed_id};
 use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::wire::formats::Formats;
 
 pub(super) async fn read(app: &App, name: &str, call: Call) -> ServiceResult<Response> {
     let mut query = call.query();
@@ -27,6 +28,7 @@ pub(super) async fn read(app: &App, name: &str, call: Call) -> ServiceResult<Res
         );
     }
     query.finish()?;
+    let requested = call.formats(app).await?;
 
     let (cx, filter) = call.cx.for_filtered_read(name, filter)?;
     let topic = app.topic(&cx, name).await?;
@@ -45,7 +47,12 @@ pub(super) async fn read(app: &App, name: &str, call: Call) -> ServiceResult<Res
     };
     let page = wanted.page(before.as_ref()).await?;
 
-    let body = write(&topic, &page, before.is_none());
+    let body = write(
+        &topic,
+        &page,
+        requested.or(topic.entry.config.formats()),
+        before.is_none(),
+    );
     Ok(leased(page.lease, "application/json", body))
 }
 
@@ -61,7 +68,7 @@ fn offsets_in(topic: &Topic, mut id: EventId) -> ServiceResult<Offsets> {
 }
 
 /// Writes a `History` directly from the stored bytes of the records.
-fn write(topic: &Topic, page: &HistoryPage, is_newest: bool) -> Vec<u8> {
+fn write(topic: &Topic, page: &HistoryPage, formats: Formats, is_newest: bool) -> Vec<u8> {
     let mut out = b"{\"topic\":".to_vec();
     write_value(&mut out, topic.name.as_str());
     out.extend_from_slice(b",\"records\":[");
@@ -70,7 +77,7 @@ fn write(topic: &Topic, page: &HistoryPage, is_newest: bool) -> Vec<u8> {
             out.push(b',');
         }
         for record in batch.records() {
-            write_record(&mut out, *partition, &record, Layout::Document);
+            write_record(&mut out, *partition, &record, formats, Layout::Document);
         }
     }
     out.push(b']');

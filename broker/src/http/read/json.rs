@@ -3,6 +3,7 @@
 
 use base64::Engine;
 use pubsub_core::record::{FRAME_BYTES, Record, ValueKind, check_json_text};
+use pubsub_core::wire::formats::{Formats, KeyFormat};
 use serde::Serialize;
 
 /// How to write line breaks that occur between the tokens of a JSON value. Replacing them is safe,
@@ -21,6 +22,7 @@ pub(crate) fn write_record(
     out: &mut Vec<u8>,
     partition: u32,
     record: &Record<'_>,
+    formats: Formats,
     layout: Layout,
 ) -> usize {
     out.extend_from_slice(b"{\"partition\":");
@@ -29,43 +31,56 @@ pub(crate) fn write_record(
     write_value(out, record.offset);
     out.extend_from_slice(b",\"ts_ms\":");
     write_value(out, record.timestamp_ms);
-    write_content(out, record, layout)
+    write_content(out, record, formats, layout)
 }
 
 /// Appends a record's key, value and headers to the unfinished JSON object in `out`, and closes the
 /// object. Returns the size that the record has in a binary batch, in bytes.
-pub(crate) fn write_content(out: &mut Vec<u8>, record: &Record<'_>, layout: Layout) -> usize {
+pub(crate) fn write_content(
+    out: &mut Vec<u8>,
+    record: &Record<'_>,
+    formats: Formats,
+    layout: Layout,
+) -> usize {
     out.extend_from_slice(b",\"key\":");
-    match record.key.map(std::str::from_utf8) {
+    match record.key.map(|key| (key, str::from_utf8(key))) {
         None => out.extend_from_slice(b"null"),
-        Some(Ok(key)) => write_value(out, key),
-        Some(Err(_)) => {
-            write_base64(out, record.key.unwrap_or_default());
+        Some((_, Ok(text))) if formats.key != Some(KeyFormat::Bytes) => write_value(out, text),
+        Some((key, _)) => {
+            write_base64(out, key);
             out.extend_from_slice(b",\"key_encoding\":\"base64\"");
         }
     }
+
     out.extend_from_slice(b",\"value\":");
-    match record.kind {
-        ValueKind::None => out.extend_from_slice(b"null"),
+    match record.value_in(formats.value.unwrap_or_default()) {
+        (ValueKind::None, _) => out.extend_from_slice(b"null"),
+        (ValueKind::Json, json) if *json == *b"null" => {
+            out.extend_from_slice(b"null,\"json_null\":true");
+        }
         // An older broker may have stored or forwarded a Kafka client's invalid JSON with the value
         // kind `Json`. Write such a value as a string, because a single invalid value would make
         // the whole response unparsable.
-        ValueKind::Json if check_json_text(record.value).is_err() => {
-            write_value(out, String::from_utf8_lossy(record.value));
+        (ValueKind::Json, json) if check_json_text(&json).is_err() => {
+            write_value(out, String::from_utf8_lossy(&json));
         }
-        ValueKind::Json => write_text(out, record.value, layout),
-        ValueKind::Bytes => {
-            write_base64(out, record.value);
+        (ValueKind::Json, json) => write_text(out, &json, layout),
+        (ValueKind::Bytes, bytes) => {
+            write_base64(out, &bytes);
             out.extend_from_slice(b",\"value_encoding\":\"base64\"");
         }
     }
+
     out.extend_from_slice(b",\"headers\":");
     match record.headers {
         [] => out.extend_from_slice(b"{}"),
         text => write_text(out, text, layout),
     }
     out.push(b'}');
-    FRAME_BYTES + record.key.map_or(0, <[u8]>::len) + record.headers.len() + record.value.len()
+    FRAME_BYTES
+        + record.key.map_or(0, <[u8]>::len)
+        + record.headers.len()
+        + record.unmarked_value().len()
 }
 
 /// Appends a number, a string or another plain value.
@@ -123,7 +138,13 @@ mod tests {
 
     fn written(batch: &Batch, layout: Layout) -> String {
         let mut out = vec![];
-        write_record(&mut out, 2, &batch.records().next().unwrap(), layout);
+        write_record(
+            &mut out,
+            2,
+            &batch.records().next().unwrap(),
+            Formats::default(),
+            layout,
+        );
         String::from_utf8(out).unwrap()
     }
 

@@ -55,6 +55,7 @@ pub(crate) async fn look_up(State(app): State<App>, call: Call) -> ServiceResult
         )
         .is_some();
     query.finish()?;
+    let requested = call.formats(&app).await?;
     // Decode the raw path here instead of using the router's path parameters, because the router
     // rejects keys that are not UTF-8.
     let mut segments = call.uri.path().rsplit('/').map(percent_decode);
@@ -66,6 +67,7 @@ pub(crate) async fn look_up(State(app): State<App>, call: Call) -> ServiceResult
     let Found {
         partition,
         batch,
+        formats,
         lease,
     } = lookup::look_up(&app, &call.cx, &topic, &key).await?;
     let mut out = b"{\"topic\":".to_vec();
@@ -73,7 +75,13 @@ pub(crate) async fn look_up(State(app): State<App>, call: Call) -> ServiceResult
     for record in batch.records() {
         // Replace the record's opening brace with a comma, so that its fields continue this object.
         let brace = out.len();
-        write_record(&mut out, partition, &record, Layout::Document);
+        write_record(
+            &mut out,
+            partition,
+            &record,
+            requested.or(formats),
+            Layout::Document,
+        );
         out[brace] = b',';
     }
     Ok(leased(lease, "application/json", out))

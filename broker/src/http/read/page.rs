@@ -4,6 +4,7 @@ use crate::http::read::json::{Layout, write_record, write_value};
 use crate::service::read::page::Page;
 use pubsub_core::filter::Filter;
 use pubsub_core::ids::Offset;
+use pubsub_core::wire::formats::Formats;
 
 /// The array of records in a response. It has at most `records_max` records and about `bytes_max`
 /// bytes, but the first available record is always included.
@@ -37,11 +38,17 @@ impl<'a> RecordArray<'a> {
 
     /// Appends the records of a page that match and fit. If `topic` is given, each record names it.
     /// Returns the offset at which the next read continues.
-    pub(super) fn write(&mut self, out: &mut Vec<u8>, page: &Page, topic: Option<&str>) -> Offset {
+    pub(super) fn write(
+        &mut self,
+        out: &mut Vec<u8>,
+        page: &Page,
+        formats: Formats,
+        topic: Option<&str>,
+    ) -> Offset {
         let mut next_offset = page.from;
         for record in page.records() {
             if let Some(filter) = self.filter
-                && !filter.matches(record.key, record.headers)
+                && !filter.matches_record(&record)
             {
                 next_offset = record.offset + 1;
                 continue;
@@ -57,7 +64,7 @@ impl<'a> RecordArray<'a> {
             if self.count > 0 {
                 out.push(b',');
             }
-            self.delivered += write_record(out, page.partition, &record, Layout::Document);
+            self.delivered += write_record(out, page.partition, &record, formats, Layout::Document);
             if let Some(topic) = topic {
                 // Replace the record's closing brace, to add a field.
                 out.pop();

@@ -26,6 +26,7 @@ use pubsub_core::wire::client::{
     HIGH_WATERMARK_HEADER, LEADER_EPOCH_HEADER, LOG_END_HEADER, Polled,
 };
 use pubsub_core::wire::error::Problem;
+use pubsub_core::wire::formats::Formats;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -65,8 +66,8 @@ const TIMEOUT_MS_DEFAULT: u64 = 15_000;
             to allow several keys"),
         ("key_prefix" = Option<Vec<String>>, Query, description = "Return only records whose key starts with this text. \
             May be repeated"),
-        ("filter" = Option<Vec<String>>, Query, description = "A condition: `header:NAME=TEXT`, `header:NAME^=TEXT`, `key=TEXT` \
-            or `key^=TEXT`. If repeated, all must hold"),
+        ("filter" = Option<Vec<String>>, Query, description = "A condition: `header:NAME=TEXT`, `header:NAME^=TEXT`, `key=TEXT`, \
+            `key^=TEXT`, `value*=TEXT` (contains), `value:/json/pointer=TEXT` or `value:/json/pointer^=TEXT`. If repeated, all must hold"),
         ("token" = Option<String>, Query, description = "A token for an end user. No other kind is accepted in the URL"),
     ),
     responses(
@@ -82,8 +83,9 @@ const TIMEOUT_MS_DEFAULT: u64 = 15_000;
 )]
 pub(crate) async fn poll(State(app): State<App>, call: Call) -> ServiceResult<Response> {
     let mut wanted = wanted(&call)?;
+    let requested = call.formats(&app).await?;
     let Source::Topic(OneTopic { name, .. }) = &wanted.source else {
-        return Box::pin(selected::poll(&app, &call.cx, &wanted)).await;
+        return Box::pin(selected::poll(&app, &call.cx, &wanted, requested)).await;
     };
     let mut cx = call.cx;
     if wanted.who.reader == Reader::Anonymous {
@@ -93,7 +95,9 @@ pub(crate) async fn poll(State(app): State<App>, call: Call) -> ServiceResult<Re
 
     let mut poll = Poll::new(&app, &cx, &wanted);
     let filled = poll.run().await?;
-    let (response, delivered) = respond(name, app.id, filled, &wanted);
+    let topic = poll.topics.first();
+    let formats = topic.map_or(requested, |it| requested.or(it.entry.config.formats()));
+    let (response, delivered) = respond(name, app.id, filled, &wanted, formats);
     if wanted.filter.is_empty() {
         app.quotas.charge(&cx, name, Rate::Read, delivered);
     }
@@ -198,7 +202,13 @@ fn from_offset(query: &mut Query<'_>) -> From {
 
 /// Builds the poll response directly from the stored bytes of the records. Also returns the total
 /// size of the records in the response, in bytes.
-fn respond(topic: &str, me: BrokerId, filled: Filled, wanted: &PollOptions) -> (Response, usize) {
+fn respond(
+    topic: &str,
+    me: BrokerId,
+    filled: Filled,
+    wanted: &PollOptions,
+    formats: Formats,
+) -> (Response, usize) {
     let Filled {
         pages,
         bytes_max,
@@ -217,6 +227,7 @@ fn respond(topic: &str, me: BrokerId, filled: Filled, wanted: &PollOptions) -> (
         replica,
         &pages,
         &wanted.filter,
+        formats,
         (wanted.records_max, bytes_max),
     );
     let headers = if let [(_, page)] = &pages[..] {
@@ -247,6 +258,7 @@ pub(crate) fn write_polled(
     replica: BrokerId,
     pages: &[(Cursor, Page)],
     filter: &Filter,
+    formats: Formats,
     limits: (u32, usize),
 ) -> usize {
     out.extend_from_slice(b"{\"topic\":");
@@ -255,7 +267,7 @@ pub(crate) fn write_polled(
     let mut records = RecordArray::new(out, filter, limits);
     let mut next = BTreeMap::new();
     for (cursor, page) in pages {
-        let next_offset = records.write(out, page, None);
+        let next_offset = records.write(out, page, formats, None);
         next.insert(
             page.partition,
             (next_offset, cursor.committed, page.readable_end),
@@ -362,6 +374,7 @@ mod tests {
             BrokerId(2),
             pages,
             &Filter::default(),
+            Formats::default(),
             limits,
         );
         serde_json::from_slice(&out).unwrap()
@@ -404,7 +417,15 @@ mod tests {
             (100, POLL_BYTES_MAX),
         ] {
             let all = Filter::default();
-            let delivered = write_polled(&mut vec![], "t", BrokerId(2), &pages, &all, limits);
+            let delivered = write_polled(
+                &mut vec![],
+                "t",
+                BrokerId(2),
+                &pages,
+                &all,
+                Formats::default(),
+                limits,
+            );
             assert_eq!(
                 delivered,
                 polled(&pages, limits).records.len() * (FRAME_BYTES + 1),

@@ -28,6 +28,7 @@ use pubsub_core::wire::client::{
     AS_IT_IS_HEADER, BATCH_MEDIA_TYPE, LARGE_BATCH_MEDIA_TYPE, NDJSON, Polled,
 };
 use pubsub_core::wire::error::{Problem, ProblemCode};
+use pubsub_core::wire::formats::Formats;
 use pubsub_core::wire::selected::NEXT_OFFSET_HEADER;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -92,6 +93,7 @@ struct ReadOptions {
     partition: Option<u32>,
     from: Start,
     filter: Filter,
+    formats: Formats,
     records_max: u32,
     bytes_max: usize,
     until: Instant,
@@ -118,8 +120,8 @@ struct ReadOptions {
             to allow several keys"),
         ("key_prefix" = Option<Vec<String>>, Query, description = "Return only records whose key starts with this text. \
             May be repeated"),
-        ("filter" = Option<Vec<String>>, Query, description = "A condition: `header:NAME=TEXT`, `header:NAME^=TEXT`, `key=TEXT` \
-            or `key^=TEXT`. If repeated, all must hold"),
+        ("filter" = Option<Vec<String>>, Query, description = "A condition: `header:NAME=TEXT`, `header:NAME^=TEXT`, `key=TEXT`, \
+            `key^=TEXT`, `value*=TEXT` (contains), `value:/json/pointer=TEXT` or `value:/json/pointer^=TEXT`. If repeated, all must hold"),
         ("token" = Option<String>, Query, description = "A token for an end user. No other kind is accepted in the URL"),
         ("last_event_id" = Option<String>, Query, description = "For a live stream: like the `Last-Event-ID` header"),
     ),
@@ -154,6 +156,7 @@ pub(crate) async fn records(
     }
 
     let mut wanted = wanted(&call)?;
+    let requested = call.formats(&app).await?;
     let filter = std::mem::take(&mut wanted.filter);
     let (cx, filter) = match form {
         Form::Batches if filter.is_empty() => (call.cx.clone(), filter),
@@ -192,9 +195,13 @@ pub(crate) async fn records(
         ..
     } = reading.poll(vec![cursor], &filter, wanted.until).await?;
     let (_, mut page) = pages.pop().ok_or_else(|| nobody(partition))?;
+    let formats = requested.or(topic.entry.config.formats());
     if form == Form::Batches {
         page.cut_at_log_start()
             .map_err(|error| internal("remove deleted records from a batch", &error))?;
+        let format = formats.value.unwrap_or_default();
+        page.convert_values(bytes_max, |record| record.value_in(format))
+            .map_err(|error| internal("convert values", &error))?;
         if !accepts_large(&call.headers) {
             stop_at_large_batch(&topic, &mut page)?;
         }
@@ -204,6 +211,7 @@ pub(crate) async fn records(
 
     let wanted = ReadOptions {
         filter,
+        formats,
         bytes_max,
         ..wanted
     };
@@ -230,6 +238,7 @@ fn wanted(call: &Call) -> ServiceResult<ReadOptions> {
         partition,
         from,
         filter,
+        formats: Formats::default(),
         records_max,
         bytes_max,
         until,
@@ -277,6 +286,7 @@ fn respond(
                 replica,
                 &[(cursor, page)],
                 &wanted.filter,
+                wanted.formats,
                 limits,
             );
             "application/json"
@@ -296,12 +306,12 @@ fn write_lines(out: &mut Vec<u8>, page: &Page, wanted: &ReadOptions) -> (Offset,
     let mut delivered = 0;
 
     for record in page.records() {
-        if wanted.filter.matches(record.key, record.headers) {
+        if wanted.filter.matches_record(&record) {
             let is_too_large = count > 0 && out.len() + record.value.len() > wanted.bytes_max;
             if count >= wanted.records_max || is_too_large {
                 break;
             }
-            delivered += write_record(out, page.partition, &record, Layout::Line);
+            delivered += write_record(out, page.partition, &record, wanted.formats, Layout::Line);
             out.push(b'\n');
             count += 1;
         }

@@ -16,6 +16,7 @@ use pubsub_core::peer::Start;
 use pubsub_core::position::Position;
 use pubsub_core::quota::Rate;
 use pubsub_core::wire::client::Position as Progress;
+use pubsub_core::wire::formats::Formats;
 use pubsub_core::wire::selected::SelectedTopic;
 use std::collections::BTreeMap;
 
@@ -60,7 +61,12 @@ pub(super) fn start(query: &mut Query<'_>) -> (Start, Option<Position>) {
 }
 
 /// Runs the poll, and writes a `PolledTopics` directly from the stored bytes of the records.
-pub(super) async fn poll(app: &App, cx: &Context, wanted: &PollOptions) -> ServiceResult<Response> {
+pub(super) async fn poll(
+    app: &App,
+    cx: &Context,
+    wanted: &PollOptions,
+    requested: Formats,
+) -> ServiceResult<Response> {
     let mut poll = Poll::new(app, cx, wanted);
     let Filled {
         pages,
@@ -73,22 +79,25 @@ pub(super) async fn poll(app: &App, cx: &Context, wanted: &PollOptions) -> Servi
     let errors = poll.assignment.errors;
     let mut position = poll.position.unwrap_or_default();
 
-    let mut described: BTreeMap<TopicId, SelectedTopic> = BTreeMap::new();
+    let mut described: BTreeMap<TopicId, (SelectedTopic, Formats)> = BTreeMap::new();
     for topic in &topics {
         let mut entry = SelectedTopic::new(topic.name.as_str(), topic.id);
         entry.member_epoch = member_epochs.get(&topic.id).copied().unwrap_or(0);
         entry.error = errors.get(&topic.id).map(|it| it.0.detail.to_string());
-        described.insert(topic.id, entry);
+        described.insert(
+            topic.id,
+            (entry, requested.or(topic.entry.config.formats())),
+        );
     }
 
     let mut out = b"{\"records\":[".to_vec();
     let mut records = RecordArray::new(&out, &wanted.filter, (wanted.records_max, bytes_max));
     for (cursor, page) in &pages {
-        let Some(entry) = described.get_mut(&cursor.at.topic) else {
+        let Some((entry, formats)) = described.get_mut(&cursor.at.topic) else {
             continue;
         };
         let before = records.delivered;
-        let next_offset = records.write(&mut out, page, Some(entry.topic.as_str()));
+        let next_offset = records.write(&mut out, page, *formats, Some(entry.topic.as_str()));
         if wanted.filter.is_empty() {
             app.quotas
                 .charge(cx, &entry.topic, Rate::Read, records.delivered - before);
@@ -105,7 +114,7 @@ pub(super) async fn poll(app: &App, cx: &Context, wanted: &PollOptions) -> Servi
     }
 
     let in_order = topics.iter().filter_map(|it| described.remove(&it.id));
-    let mut in_order: Vec<SelectedTopic> = in_order.collect();
+    let mut in_order: Vec<SelectedTopic> = in_order.map(|(entry, _)| entry).collect();
     for entry in &mut in_order {
         entry.partitions.sort_by_key(|progress| progress.partition);
     }

@@ -5,9 +5,11 @@ use crate::auth::Principal;
 use crate::http::serve::encoding::decoded;
 use crate::http::serve::json::{json_fault, read_value};
 use crate::http::serve::query::Query;
+use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::limits::memory::{Memory, RequestLease};
+use crate::service::read::formats::allow_formats;
 use axum::body::{Body, HttpBody as _};
 use axum::extract::{FromRef, FromRequest, FromRequestParts, Path, Request};
 use bytes::{Bytes, BytesMut};
@@ -17,6 +19,7 @@ use http::{HeaderMap, HeaderValue, Method, Uri, header};
 use http_body_util::BodyExt;
 use pubsub_core::limits::{BODY_BYTES_MAX, BODY_DISCARDED_MAX, BODY_TIMEOUT_MS};
 use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::wire::formats::Formats;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use std::convert::Infallible;
@@ -100,6 +103,24 @@ where
 }
 
 impl Call {
+    /// Returns the formats in which the request wants records.
+    ///
+    /// # Errors
+    /// 422 if they are invalid, or not available yet.
+    pub(crate) fn formats<'a>(
+        &self,
+        service: &'a Service,
+    ) -> impl Future<Output = ServiceResult<Formats>> + use<'a> {
+        let mut query = self.query();
+        let requested = query.formats();
+        let parsed = query.finish();
+        async move {
+            parsed?;
+            allow_formats(service, requested).await?;
+            Ok(requested)
+        }
+    }
+
     /// Splits a request into its parts. Its body will be charged to `memory`.
     fn of(mut request: Request, memory: &Memory) -> Self {
         // If no middleware has authenticated the request, it gets a context without any

@@ -3,11 +3,11 @@
 
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::read::offsets::parse_start;
-use pubsub_core::filter::{self, Filter, parse_condition};
+use pubsub_core::filter::{self, Filter};
 use pubsub_core::limits::{POLL_BYTES_MAX, POLL_RECORDS_MAX};
 use pubsub_core::peer::Start;
-use pubsub_core::selector::Selector;
 use pubsub_core::wire::error::FieldError;
+use pubsub_core::wire::formats::Formats;
 use std::borrow::Cow;
 use std::str::FromStr;
 
@@ -186,19 +186,18 @@ impl<'a> Query<'a> {
             match name {
                 "key" => filter.keys.extend([text.to_owned()]),
                 "key_prefix" => filter.key_prefixes.extend([text.to_owned()]),
-                "filter" => match parse_condition(text) {
-                    Ok(condition) => filter.conditions.push(condition),
-                    Err(msg) => mistakes.push(msg),
-                },
+                "filter" => mistakes.extend(filter.add_condition(text).err()),
                 _ => {}
             }
         }
 
         if !filter.is_within_limits() {
             mistakes.push(format!(
-                "a filter can have up to {} keys, key prefixes and conditions, of {} bytes in total",
+                "a filter can have up to {} keys, key prefixes and conditions, of {} bytes in total, \
+                 and up to {} conditions on the value",
                 filter::TERMS_MAX,
-                filter::BYTES_MAX
+                filter::BYTES_MAX,
+                filter::VALUE_CONDITIONS_MAX
             ));
         }
         for msg in mistakes {
@@ -207,10 +206,15 @@ impl<'a> Query<'a> {
         filter
     }
 
-    /// Parses the parameter `name` as a selector. Returns `None` if the parameter is missing or
-    /// invalid, and records a validation error if it is invalid.
-    pub(crate) fn selector(&mut self, name: &str) -> Option<Selector> {
-        let parsed = self.text(name)?.parse::<Selector>();
+    /// Reads `value_format` and `key_format`.
+    pub(crate) fn formats(&mut self) -> Formats {
+        Formats::new(self.parsed("value_format"), self.parsed("key_format"))
+    }
+
+    /// Parses the parameter `name`. Returns `None` if the parameter is missing or invalid, and
+    /// records a validation error if it is invalid.
+    pub(crate) fn parsed<T: FromStr<Err: ToString>>(&mut self, name: &str) -> Option<T> {
+        let parsed = self.text(name)?.parse::<T>();
         parsed
             .map_err(|error| self.fault("value_error", name, error.to_string()))
             .ok()

@@ -4,9 +4,10 @@ use crate::http::read::json::{Layout, write_record, write_value};
 use crate::service::queue::{Delivery, Job};
 use pubsub_core::group::work::Receipt;
 use pubsub_core::ids::BrokerId;
+use pubsub_core::wire::formats::Formats;
 
 /// Writes one job, which names its `topic` if that is given.
-fn write(out: &mut Vec<u8>, job: &Job, topic: Option<&str>) {
+fn write(out: &mut Vec<u8>, job: &Job, requested: Formats, topic: Option<&str>) {
     let Job {
         receipt, attempt, ..
     } = *job;
@@ -19,7 +20,13 @@ fn write(out: &mut Vec<u8>, job: &Job, topic: Option<&str>) {
         write_value(out, topic);
     }
     let start = out.len();
-    write_record(out, receipt.partition, &job.record(), Layout::Document);
+    write_record(
+        out,
+        receipt.partition,
+        &job.record(),
+        requested.or(job.formats),
+        Layout::Document,
+    );
     // Replace the record's opening brace with a comma, so that its fields continue this object.
     out[start] = b',';
 }
@@ -35,6 +42,7 @@ pub(super) fn answer(
         warnings,
         ..
     }: &Delivery,
+    requested: Formats,
 ) -> Vec<u8> {
     let mut out = Vec::with_capacity(512);
     out.extend_from_slice(b"{\"topic\":");
@@ -44,7 +52,12 @@ pub(super) fn answer(
         if index > 0 {
             out.push(b',');
         }
-        write(&mut out, job, is_selected.then_some(topic.as_str()));
+        write(
+            &mut out,
+            job,
+            requested,
+            is_selected.then_some(topic.as_str()),
+        );
     }
     out.extend_from_slice(b"],\"ack_wait_ms\":");
     write_value(&mut out, worked.ack_wait_ms);

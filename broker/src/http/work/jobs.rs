@@ -84,6 +84,7 @@ pub(crate) async fn find_job(
     let mut query = call.query();
     let topic = query.required("topic").to_owned();
     query.finish()?;
+    let requested = call.formats(&app).await?;
 
     let id = JobId::new(partition, offset);
     let found = open::find(&app, &call.cx, group_id(group)?, &topic, id).await?;
@@ -94,7 +95,13 @@ pub(crate) async fn find_job(
         // Reopen the object, and write the record straight from its stored bytes.
         out.pop();
         out.extend_from_slice(b",\"record\":");
-        write_record(&mut out, partition, &record, Layout::Document);
+        write_record(
+            &mut out,
+            partition,
+            &record,
+            requested.or(found.formats),
+            Layout::Document,
+        );
         out.push(b'}');
     }
     Ok(leased(found.lease, "application/json", out))

@@ -49,5 +49,5 @@ pub(crate) async fn export_grants(service: &Service, cx: &Context) -> ServiceRes
     let allowed = cx.may_administer();
     cx.audit("grant.export", "cluster", allowed.as_ref().err());
     allowed?;
-    Ok(service.image().await?.grants.as_ref().clone())
+    Ok(service.confirmed_image().await?.grants.as_ref().clone())
 }

@@ -22,7 +22,7 @@ pub(crate) async fn tenants(
     cx: &Context,
 ) -> ServiceResult<Vec<TenantDescription>> {
     cx.is_authenticated()?;
-    let image = service.image().await?;
+    let image = service.confirmed_image().await?;
     let monitors = cx.principal.monitors();
     let listed = image
         .tenants
@@ -49,7 +49,7 @@ pub(crate) async fn tenant(
     } else {
         cx.may_monitor()
     }?;
-    let image = service.image().await?;
+    let image = service.confirmed_image().await?;
     let tenant = image
         .tenants
         .get(name)

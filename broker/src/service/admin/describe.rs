@@ -32,6 +32,7 @@ pub(crate) async fn visible_topic(
     name: &str,
 ) -> ServiceResult<Topic> {
     cx.may_describe_topic(name)?;
+    service.confirmed_image().await?;
     service.topic(cx, name).await
 }
 
@@ -41,7 +42,7 @@ pub(crate) async fn visible_topic(
 /// 401 if the caller is not authenticated, 403 if the caller is not an administrator.
 pub(crate) async fn grants(service: &Service, cx: &Context) -> ServiceResult<GrantSpecs> {
     cx.may_administer()?;
-    let grants = service.image().await?.grants.as_ref().clone();
+    let grants = service.confirmed_image().await?.grants.as_ref().clone();
     Ok(grants
         .into_iter()
         .map(|(name, grant)| (name, grant.without_secrets()))

@@ -4,7 +4,7 @@ use crate::metrics::{CauseLabel, GroupLabel, PartitionLabel, Series, StateLabel,
 use crate::service::{Service, mirror};
 use pubsub_core::control::image::Image;
 use pubsub_core::control::rebalance::obstacle;
-use pubsub_core::ids::TopicPartition;
+use pubsub_core::ids::{TopicName, TopicPartition};
 use pubsub_core::partition::{ReplicaView, Role};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -108,6 +108,9 @@ pub(super) fn show_state(service: &Service) {
     show_replicas(service, &image, &views);
     show_unstable(service, &image, &views);
     metrics.mirrors.set(mirror::copies(&image));
+    metrics.validation.retain(|name| {
+        TopicName::try_from(name).is_ok_and(|name| image.topic_by_name(&name).is_some())
+    });
     let partitions = image.topics.values().flat_map(|topic| &topic.partitions);
     metrics.partitions_without_leader.set(gauge(
         partitions.filter(|entry| entry.leader.is_none()).count(),

@@ -14,6 +14,7 @@ use pubsub_core::ids::{GroupId, TopicName};
 use pubsub_core::limits::TOPIC_NAME_BYTES_MAX;
 use pubsub_core::wire::admin::TopicCreation;
 use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::wire::formats::Validation;
 use pubsub_core::wire::work::{WorkSettings, WorkStatus};
 use std::ops::Range;
 use std::time::Duration;
@@ -96,7 +97,7 @@ pub(crate) async fn dead_letter_topic(
             let config = &source.entry.config;
             let image = service.image().await?;
             let factor = bounded_replication_factor(&image, &name, config.replication_factor);
-            let request = TopicCreation::named(name.clone())
+            let mut request = TopicCreation::named(name.clone())
                 .with_partitions(Some(source.partitions()))
                 .with_replication_factor(Some(factor))
                 .with_max_record_bytes(
@@ -104,6 +105,10 @@ pub(crate) async fn dead_letter_topic(
                         .max_record_bytes
                         .filter(|_| config.allows_large_records()),
                 );
+            if name.strip_suffix(DEAD_LETTERS) == Some(source.name.as_str()) {
+                request.value_format = Some(config.value_format).filter(|it| !it.is_default());
+                request.key_format = Some(config.key_format).filter(|it| !it.is_default());
+            }
             create_topic(service, &SYSTEM, request, Instant::now() + TIMEOUT).await?;
             service.topic(&SYSTEM, &name).await
         }
@@ -303,7 +308,7 @@ fn queue_obstacle(
     obstacle(service, &source, group, named, 0..source.partitions())
 }
 
-/// Returns an explanation if a quota or an outage prevents writing the dead letters of these
+/// Returns an explanation if a quota, validation or an outage prevents writing the dead letters of these
 /// `partitions` of `source`. It uses only what this broker already knows.
 pub(crate) fn obstacle(
     service: &Service,
@@ -323,6 +328,12 @@ pub(crate) fn obstacle(
             let refusal = check_partition_quota(&image, to.as_str(), source.partitions()).err()?;
             return Some(refusal.to_string());
         };
+        if destination.config.validation == Validation::Enforce {
+            return Some(format!(
+                "topic {to} enforces validation, which failed jobs may not pass: set its validation \
+                 to report or off, or choose another dead_letter_topic"
+            ));
+        }
         outage(&image, destination, partitions)
     })?;
     Some(format!("dead letters cannot be written: {reason}"))

@@ -9,6 +9,7 @@ use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::limits::{POLL_BYTES_MAX, POLL_RECORDS_MAX};
 use pubsub_core::quota::Rate;
 use pubsub_core::record::{FRAME_BYTES, Record};
+use pubsub_core::wire::formats::Formats;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +22,8 @@ const ENVELOPE_BYTES: usize = 128;
 pub(crate) struct Job {
     pub(crate) receipt: Receipt,
     pub(crate) attempt: u32,
+    /// The topic's formats.
+    pub(crate) formats: Formats,
     page: Arc<Indexed>,
 }
 
@@ -121,6 +124,7 @@ pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> ReadJobs 
                 jobs.push(Job {
                     receipt: job.receipt,
                     attempt: job.attempt,
+                    formats: taking.topic.entry.config.formats(),
                     page: copy.map_or_else(|| Arc::clone(&page), Arc::new),
                 });
             }

@@ -20,6 +20,7 @@ use pubsub_core::peer::Start;
 use pubsub_core::quota::Rate;
 use pubsub_core::record::{FRAME_BYTES, Record};
 use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::wire::formats::Formats;
 use pubsub_core::wire::work::{
     CancelJobsRequest, JobDetail, JobList, JobsCancelled, Retried, RetryRequest,
 };
@@ -72,6 +73,8 @@ pub(crate) struct FoundJob {
     /// The job's state, without its record.
     pub(crate) detail: JobDetail,
     page: Page,
+    /// The topic's formats.
+    pub(crate) formats: Formats,
     /// The memory for the response.
     pub(crate) lease: Lease,
 }
@@ -137,6 +140,7 @@ pub(crate) async fn find(
     Ok(FoundJob {
         detail,
         page,
+        formats: topic.entry.config.formats(),
         lease,
     })
 }

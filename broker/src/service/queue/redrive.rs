@@ -304,17 +304,27 @@ impl Redrive<'_> {
         let mut candidates = Vec::new();
         let mut skipped = Vec::new();
         let (mut discarded, mut processed) = (0, 0);
+        let mut included = Vec::new();
         for letter in &page.letters {
             let exclusion = self.excluded.reason(partition, letter.offset());
             match exclusion.filter(|_| selected.is_none()) {
                 Some(Exclusion::Discarded) => discarded += 1,
                 Some(Exclusion::Processed) => processed += 1,
-                None => match letter.candidate(&source.topic.entry) {
-                    Ok(candidate) => candidates.push(candidate),
-                    Err(reason) => {
-                        skipped.push(SkippedDeadLetter::new(partition, letter.offset(), reason));
-                    }
-                },
+                None => included.push(letter),
+            }
+        }
+
+        let mut rejections = source.rejections(&included).await?;
+        for (index, letter) in included.into_iter().enumerate() {
+            let candidate = match rejections.remove(&index) {
+                Some(violation) => Err(violation.to_string()),
+                None => letter.candidate(&source.topic.entry),
+            };
+            match candidate {
+                Ok(candidate) => candidates.push(candidate),
+                Err(reason) => {
+                    skipped.push(SkippedDeadLetter::new(partition, letter.offset(), reason))
+                }
             }
         }
 

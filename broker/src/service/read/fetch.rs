@@ -334,6 +334,7 @@ pub(in crate::service) async fn await_stable(
         isolation: Isolation::ReadCommitted,
         waits_at_follower: false,
         keys: None,
+        marks: false,
     };
     fetch_at(service, leader, fetch, Patience::default()).await;
 }

@@ -190,10 +190,10 @@ impl LastRecords<'_> {
             ..
         } = self;
         let at = topic.partition(partition)?;
-        let count = if filter.conditions.is_empty() {
-            count
-        } else {
+        let count = if filter.has_conditions() {
             CONDITIONED_RECORDS
+        } else {
+            count
         };
         let request = ReadLast {
             partition: at,
@@ -212,7 +212,7 @@ impl LastRecords<'_> {
             .quotas
             .charge_omitted(cx, name, searched.bytes.saturating_sub(bytes));
 
-        records.retain(|batch| batch.records().all(|it| filter.matches(it.key, it.headers)));
+        records.retain(|batch| batch.records().all(|it| filter.matches_record(&it)));
         history.add(partition, records, searched.left, searched.reached_ms);
         Ok(())
     }

@@ -25,6 +25,7 @@ use pubsub_core::quota::Rate;
 use pubsub_core::record::{Batch, FRAME_BYTES, HEADER_BYTES};
 use pubsub_core::search::batch_of;
 use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::wire::formats::Formats;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +43,8 @@ pub(crate) struct Found {
     pub(crate) partition: u32,
     /// An uncompressed batch that contains only the record that was found.
     pub(crate) batch: Batch,
+    /// The topic's formats.
+    pub(crate) formats: Formats,
     /// The memory for the response.
     pub(crate) lease: Lease,
 }
@@ -145,6 +148,7 @@ async fn newest_record(
     Ok(Some(Found {
         partition: at.partition,
         batch,
+        formats: topic.entry.config.formats(),
         lease,
     }))
 }

@@ -7,7 +7,7 @@ use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use pubsub_core::isolation::Aborted;
 use pubsub_core::peer::PageHead;
 use pubsub_core::record::{
-    Batch, BatchBuilder, BatchError, FRAME_BYTES, KafkaForm, Record, RecordStart,
+    Batch, BatchBuilder, BatchError, FRAME_BYTES, KafkaForm, Record, RecordStart, TypedValue,
 };
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -173,6 +173,31 @@ impl Page {
         {
             let rest = first.suffix(self.log_start)?;
             self.batches.splice(..1, rest);
+        }
+        Ok(())
+    }
+
+    /// Replaces the values. Drops the last batches once the others have grown by `bytes_max`.
+    ///
+    /// # Errors
+    /// Fails if a record no longer fits into a batch.
+    pub(crate) fn convert_values(
+        &mut self,
+        bytes_max: usize,
+        value_of: impl for<'a> Fn(&Record<'a>) -> TypedValue<'a>,
+    ) -> Result<(), BatchError> {
+        let mut grown_bytes = 0;
+        for batch in std::mem::take(&mut self.batches) {
+            let parts = batch.with_values(&value_of)?;
+            let bytes: usize = parts.iter().map(|part| part.bytes().len()).sum();
+            grown_bytes += bytes.saturating_sub(batch.bytes().len());
+
+            let from = self.from;
+            let wanted = parts.into_iter().filter(|it| it.end_offset() > from);
+            self.batches.extend(wanted);
+            if grown_bytes >= bytes_max {
+                break;
+            }
         }
         Ok(())
     }

@@ -159,7 +159,7 @@ impl Step {
     fn count_matches(&mut self, page: &Page, filter: &Filter) -> Option<Offset> {
         let mut first = None;
         for record in page.records() {
-            if filter.matches(record.key, record.headers) {
+            if filter.matches_record(&record) {
                 first = first.or(Some(record.offset));
                 self.matches = self.matches.saturating_add(1);
                 self.matched_bytes += record.value.len();

@@ -20,6 +20,7 @@ use crate::service::groups::patterns::first_matches;
 use crate::service::limits::memory::Lease;
 use crate::service::read::fetch::rotation::Filled;
 use crate::service::read::fetch::{beyond, is_beyond};
+use crate::service::read::formats::{allow_formats, current_formats};
 use crate::service::read::history::LastRecords;
 use crate::service::read::offsets::end_of;
 use crate::service::read::reader::{Identity, ReaderSession, Selecting};
@@ -36,6 +37,7 @@ use pubsub_core::group::Reader;
 use pubsub_core::group::selectors::Matches;
 use pubsub_core::group::stream::order::TimeOrder;
 use pubsub_core::group::stream::{Commits, EventId, Rebalanced, Stream};
+use pubsub_core::ids::TopicId;
 use pubsub_core::ids::TopicPartition;
 use pubsub_core::limits::POLL_BYTES_MAX;
 use pubsub_core::limits::PUBLISH_TIMEOUT_MS_DEFAULT;
@@ -44,6 +46,7 @@ use pubsub_core::position::Position;
 use pubsub_core::quota::Rate;
 use pubsub_core::selector::Selector;
 use pubsub_core::tail::Entry;
+use pubsub_core::wire::formats::Formats;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,6 +91,8 @@ pub(crate) struct StreamOptions {
     /// Encodes the records of [`Event::Shared`].
     pub(crate) encode: Encode,
     pub(crate) format: Format,
+    /// The formats of keys and values that the client has requested.
+    pub(crate) formats: Formats,
 }
 
 /// The next event to send to a stream's client. For records, the caller must update
@@ -139,6 +144,12 @@ pub(crate) struct Follower {
 }
 
 impl Follower {
+    /// Returns a function that gives the formats of a topic's records.
+    pub(crate) fn formats(&self) -> impl Fn(TopicId) -> Formats + use<> {
+        let (service, requested) = (self.service.clone(), self.wanted.formats);
+        move |topic| current_formats(&service, topic, requested)
+    }
+
     /// Opens a stream: joins the reader's group, if any, and resolves the start offsets. Also
     /// returns the lanes in which the reader has got partitions.
     ///
@@ -151,6 +162,7 @@ impl Follower {
         wanted: StreamOptions,
         cx: Context,
     ) -> ServiceResult<(Box<Self>, Vec<(usize, Rebalanced)>)> {
+        allow_formats(&service, wanted.formats).await?;
         let has_started = matches!(
             source,
             Source::Topic(_, Some(_)) | Source::Selector(_, Some(_))

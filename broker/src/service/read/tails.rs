@@ -6,6 +6,7 @@ mod polls;
 
 use crate::service::Service;
 use crate::service::context::Context;
+use crate::service::read::formats::current_formats;
 use crate::service::read::page::Page;
 use crate::service::topics::Topic;
 use pubsub_core::Mono;
@@ -14,6 +15,7 @@ use pubsub_core::ids::{Offset, TopicId, TopicPartition};
 use pubsub_core::pool::{self, STREAMS_PERCENT_DEFAULT};
 use pubsub_core::record::Record;
 use pubsub_core::tail::{Behind, Entry, SubscriberId, Tail};
+use pubsub_core::wire::formats::Formats;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -29,7 +31,7 @@ const TAILS_MAX: usize = 1_024;
 const SCANNED_BYTES_PER_OFFSET: usize = 64;
 
 /// Appends a record of a partition as subscribers receive it. Returns its size for the read quota.
-pub(crate) type Encode = fn(&mut Vec<u8>, u32, &Record<'_>) -> usize;
+pub(crate) type Encode = fn(&mut Vec<u8>, u32, &Record<'_>, Formats) -> usize;
 
 /// A topic, the one partition that the tail covers if it does not cover all, and its subscribers.
 type Key = (TopicId, Option<u32>, Audience);
@@ -37,8 +39,19 @@ type Key = (TopicId, Option<u32>, Audience);
 /// The subscribers that can share an encoding.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(in crate::service) enum Audience {
-    Streams,
+    /// The streams that request these formats.
+    Streams(Formats),
     Polls,
+}
+
+impl Audience {
+    /// Returns the formats in which a topic's records must now be encoded.
+    fn formats(self, service: &Service, topic: TopicId) -> Formats {
+        match self {
+            Self::Streams(requested) => current_formats(service, topic, requested),
+            Self::Polls => Formats::default(),
+        }
+    }
 }
 
 /// This broker's tails.
@@ -57,6 +70,8 @@ struct Shared {
     /// The tenant toward whose share of the tails this one counts.
     tenant: Option<String>,
     encode: Encode,
+    /// The tail ends when its audience needs other formats.
+    formats: Formats,
     started: Instant,
     state: Mutex<State>,
     /// Held while earlier records are loaded, so that a reconnect storm loads them once.
@@ -177,6 +192,9 @@ pub(in crate::service) async fn subscribe_to_tail(
     let Some(shared) = running else {
         return start_tail(service, &joining);
     };
+    if shared.formats != joining.audience.formats(service, joining.topic.id) {
+        return None;
+    }
 
     if let Some(subscription) = subscribe(service, &shared, &joining) {
         return Some(subscription);
@@ -214,6 +232,7 @@ fn start_tail(service: &Service, joining: &Joining<'_>) -> Option<Subscription> 
         key,
         tenant,
         encode: joining.encode,
+        formats: joining.audience.formats(service, joining.topic.id),
         started: Instant::now(),
         state: Mutex::new(State {
             tail: Tail::new(starts.iter().copied()),

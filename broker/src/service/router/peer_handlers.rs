@@ -82,6 +82,7 @@ async fn dispatch(service: &Service, request: Request) -> Vec<u8> {
         Request::SearchTime(it) => serve(service, it).await,
         Request::Settle(it) => serve(service, it).await,
         Request::GroupReports => serve(service, request::GroupReports).await,
+        Request::ImageVersion => serve(service, request::ImageVersion).await,
         Request::ListOpenTransactions => serve(service, request::ListOpenTransactions).await,
         Request::Load => serve(service, request::Load).await,
         Request::ReplicaSizes => serve(service, request::ReplicaSizes).await,

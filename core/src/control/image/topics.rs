@@ -43,8 +43,10 @@ impl TopicEntry {
             .kafka_settings
             .iter()
             .map(|(name, value)| name.len() + value.len() + 6);
+        let schema = self.config.schema.as_ref();
         150 + self.name.as_str().len()
             + owner
+            + schema.map_or(0, |schema| schema.as_str().len())
             + self.mirroring.bytes()
             + settings.sum::<usize>()
             + 110 * self.partitions.len()

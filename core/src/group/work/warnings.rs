@@ -32,12 +32,18 @@ pub fn of_settings(settings: &Settings) -> Vec<String> {
 /// Returns the warnings about the outcomes that a worker reports.
 pub fn of_verdicts(verdicts: &Verdicts) -> Vec<String> {
     let has_delay = verdicts.delay_ms.is_some_and(|ms| ms > 0);
-    if has_delay && verdicts.retry.is_empty() && !verdicts.back.is_empty() {
-        let text = "delay_ms applies only to retry, so the records in back are redelivered \
-            immediately: use snooze and snooze_ms to delay them";
-        return vec![text.to_owned()];
+    if !has_delay || !verdicts.retry.is_empty() {
+        return Vec::new();
     }
-    Vec::new()
+
+    let advice = match (verdicts.back.is_empty(), verdicts.renew.is_empty()) {
+        (false, _) => {
+            "the records in back are redelivered immediately: use snooze and snooze_ms to delay them"
+        }
+        (true, false) => "the records in renew keep their timeout: use ack_wait_ms to change it",
+        (true, true) => "it has no effect in this request",
+    };
+    vec![format!("delay_ms applies only to retry, so {advice}")]
 }
 
 /// Returns the warning about setting the retention time of the dead-letter topic `topic`, if any.

@@ -120,15 +120,16 @@ impl Writer {
 /// Encodes an event, and charges its records to the read quota. Also returns the memory that is
 /// reserved for it, if any.
 fn encode(follower: &mut Follower, event: Event) -> (Vec<u8>, Option<Lease>) {
-    let Follower { lanes, wanted, .. } = follower;
-
     match event {
         Event::Nothing => (Vec::new(), None),
-        Event::Rebalance(changes) => (write::rebalance(lanes, changes), None),
-        Event::Control => (write::control(lanes), None),
+        Event::Rebalance(changes) => (write::rebalance(&mut follower.lanes, changes), None),
+        Event::Control => (write::control(&mut follower.lanes), None),
         Event::Records(filled) => {
+            let formats = follower.formats();
+            let Follower { lanes, wanted, .. } = follower;
             let limits = (wanted.limits.0, wanted.limits.1.min(filled.bytes_max));
-            let (events, scanned) = write::records(lanes, &filled.pages, &wanted.filter, limits);
+            let (events, scanned) =
+                write::records(lanes, &filled.pages, &wanted.filter, formats, limits);
             for (lane, bytes) in scanned {
                 follower.charge(lane, bytes);
             }
@@ -139,7 +140,7 @@ fn encode(follower: &mut Follower, event: Event) -> (Vec<u8>, Option<Lease>) {
             entries,
             lease,
         } => {
-            let events = write::shared(lanes, lane, &entries);
+            let events = write::shared(&mut follower.lanes, lane, &entries);
             follower.charge(lane, entries.iter().map(|entry| entry.charged).sum());
             (events, lease)
         }

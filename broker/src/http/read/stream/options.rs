@@ -23,7 +23,7 @@ const RECORDS: u32 = 500;
 /// 422 if it is missing or invalid.
 pub(super) fn selector(call: &Call) -> ServiceResult<Selector> {
     let mut query = call.query();
-    let selector = query.selector("topics");
+    let selector = query.parsed::<Selector>("topics");
     query.finish()?;
 
     selector.ok_or_else(|| ServiceError::field("missing", &["query", "topics"], "add ?topics=…"))
@@ -103,6 +103,11 @@ pub(super) fn parse(call: &Call) -> ServiceResult<StreamOptions> {
             "omit group_id and consumer_id when you use a filter, and resume with Last-Event-ID";
         query.fault("value_error", "filter", msg);
     }
+    if !filter.values.is_empty() {
+        let msg = "a stream cannot be filtered by value: use /records or /poll";
+        query.fault("value_error", "filter", msg);
+    }
+    let formats = query.formats();
     // Clients ask in the header, because older brokers would reject the parameter.
     let format = if accepts(&call.headers, "format=minimal") {
         Format::Minimal
@@ -131,7 +136,10 @@ pub(super) fn parse(call: &Call) -> ServiceResult<StreamOptions> {
         filter: Arc::new(filter),
         limits,
         format,
-        encode: |out, partition, record| write_record(out, partition, record, Layout::Line),
+        formats,
+        encode: |out, partition, record, formats| {
+            write_record(out, partition, record, formats, Layout::Line)
+        },
     })
 }
 

@@ -8,11 +8,12 @@ use crate::service::read::stream::format::Format;
 use crate::service::read::stream::lanes::{Lane, Lanes};
 use pubsub_core::filter::Filter;
 use pubsub_core::group::stream::Rebalanced;
-use pubsub_core::ids::Offset;
+use pubsub_core::ids::{Offset, TopicId};
 use pubsub_core::record::FRAME_BYTES;
 use pubsub_core::tail::Entry;
 use pubsub_core::wire::client::{Position, StreamPartition, StreamRebalance, StreamStanding};
 use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::wire::formats::Formats;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -262,6 +263,7 @@ pub(super) fn records(
     lanes: &mut Lanes,
     pages: &[(Cursor, Page)],
     filter: &Filter,
+    formats_of: impl Fn(TopicId) -> Formats,
     (records_max, bytes_max): (u32, usize),
 ) -> (Vec<u8>, BTreeMap<usize, usize>) {
     let mut out = vec![];
@@ -273,6 +275,7 @@ pub(super) fn records(
             continue;
         };
         let partition = page.partition;
+        let formats = formats_of(cursor.at.topic);
         lanes[lane].stream.skipped_to(partition, page.from);
         lanes[lane].stream.readable(partition, page.readable_end);
 
@@ -284,7 +287,7 @@ pub(super) fn records(
                 return (out, scanned);
             } else {
                 record(&mut out, lanes, (lane, partition, next.offset), |out| {
-                    write_record(out, partition, &next, Layout::Line);
+                    write_record(out, partition, &next, formats, Layout::Line);
                 });
                 count += 1;
             }
@@ -301,11 +304,15 @@ mod tests {
     use crate::service::topics::Topic;
     use pubsub_core::control::image::{StoredConfig, TopicEntry};
     use pubsub_core::group::stream::{Commits, Readable, Stream};
-    use pubsub_core::ids::{BrokerId, LeaderEpoch, TopicId, TopicName};
+    use pubsub_core::ids::{BrokerId, LeaderEpoch, TopicName};
     use pubsub_core::record::{BatchBuilder, ValueKind};
     use uuid::Uuid;
 
     const ID: TopicId = TopicId(Uuid::from_u128(0xabc));
+
+    fn auto(_: TopicId) -> Formats {
+        Formats::default()
+    }
 
     fn lanes(partitions: u32) -> Lanes {
         let mut stream = Stream::new(ID, 1, Commits::Auto, BTreeMap::new());
@@ -381,7 +388,7 @@ mod tests {
     fn every_record_has_the_id_to_go_on_behind_it_and_is_one_line() {
         let mut lanes = lanes(2);
         let all = Filter::default();
-        let (out, _) = records(&mut lanes, &[page(1, 9, 12)], &all, (10, 1_000));
+        let (out, _) = records(&mut lanes, &[page(1, 9, 12)], &all, auto, (10, 1_000));
         let text = String::from_utf8(out).unwrap();
         let ids: Vec<_> = text
             .lines()
@@ -398,11 +405,11 @@ mod tests {
         let all = Filter::default();
         let pages = [page(0, 9, 99), page(1, 9, 99)];
 
-        let (_, delivered) = records(&mut lanes, &pages, &all, (3, 1_000_000));
+        let (_, delivered) = records(&mut lanes, &pages, &all, auto, (3, 1_000_000));
         assert_eq!(delivered[&0], 3 * (FRAME_BYTES + 3));
         assert_eq!(lanes[0].stream.cursors(), [(0, 13, 9), (1, 10, 9)]);
 
-        records(&mut lanes, &pages[1..], &all, (100, 1));
+        records(&mut lanes, &pages[1..], &all, auto, (100, 1));
         assert_eq!(lanes[0].stream.cursors()[1].1, 11, "one record always fits");
     }
 
@@ -412,7 +419,7 @@ mod tests {
         let mut filter = Filter::default();
         filter.keys.insert("other".to_owned());
 
-        let (out, scanned) = records(&mut lanes, &[page(0, 9, 99)], &filter, (1, 1));
+        let (out, scanned) = records(&mut lanes, &[page(0, 9, 99)], &filter, auto, (1, 1));
         assert!(out.is_empty());
         assert_eq!(scanned[&0], 7 * (FRAME_BYTES + 3));
         assert_eq!(lanes[0].stream.next_offset(0), Some(17));

@@ -37,7 +37,12 @@ pub(crate) struct GroupRows {
 #[derive(Serialize)]
 struct GroupRow {
     group_id: GroupId,
+    /// `consumer`, `queue`, or `both` if that differs between the topics. `None` without topics.
+    kind: Option<&'static str>,
+    topics: Vec<String>,
     members: usize,
+    /// The jobs that workers are processing.
+    in_flight: u64,
     /// `None` if the end of a partition is unknown.
     lag: Option<u64>,
     paused: bool,
@@ -70,6 +75,9 @@ pub(super) struct TopicProgress {
     stuck: Option<u32>,
     #[serde(default)]
     dead_letters: u64,
+    /// The jobs in flight, if the group uses the topic as a work queue.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    in_flight: Option<u64>,
 }
 
 /// Lists the groups that the caller may see. With `topic`, lists only the groups that read it,
@@ -167,6 +175,9 @@ impl GroupReport {
         image: &Image,
         ends: &BTreeMap<TopicPartition, PartitionEnds>,
     ) -> Self {
+        let queues = description.working_on.iter();
+        let queues = BTreeMap::from_iter(queues.map(|it| (it.topic, it.totals().out)));
+
         let mut topics = BTreeMap::<TopicId, TopicProgress>::new();
         for (at, standing) in description.places(image) {
             let progress = topics.entry(at.topic).or_insert(TopicProgress {
@@ -175,6 +186,7 @@ impl GroupReport {
                 paused: false,
                 stuck: None,
                 dead_letters: standing.dead_letters.unwrap_or_default(),
+                in_flight: queues.get(&at.topic).copied(),
             });
             let lag = ends.get(&at).map(|ends| standing.lag(ends));
             progress.lag = progress.lag.zip(lag).map(|(sum, lag)| sum + lag);
@@ -198,8 +210,22 @@ impl GroupReport {
             let partition = progress.stuck?;
             Some(format!("{}/{partition}", name_of(image, progress.topic)?))
         });
+        let names = self.topics.iter().filter_map(|it| name_of(image, it.topic));
+        let mut names: Vec<_> = names.map(str::to_owned).collect();
+        names.sort_unstable();
+
+        let in_flight = self.topics.iter().filter_map(|it| it.in_flight);
+        let kind = match in_flight.clone().count() {
+            _ if self.topics.is_empty() => None,
+            0 => Some("consumer"),
+            queues if queues == self.topics.len() => Some("queue"),
+            _ => Some("both"),
+        };
         GroupRow {
             group_id: self.group,
+            kind,
+            topics: names,
+            in_flight: in_flight.sum(),
             members: self.members,
             lag: self.topics.iter().map(|progress| progress.lag).sum(),
             paused: self.topics.iter().any(|progress| progress.paused),

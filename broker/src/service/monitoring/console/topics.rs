@@ -59,7 +59,7 @@ struct Reported {
 /// 401; 503 while this broker has no metadata.
 pub(crate) async fn topic_rows(service: &Service, cx: &Context) -> ServiceResult<TopicRows> {
     cx.is_authenticated()?;
-    let image = service.image().await?;
+    let image = service.confirmed_image().await?;
     let mut topics: Vec<_> = cx.listed_topics(&image, false).collect();
     topics.sort_unstable_by(|(_, one), (_, other)| one.name.cmp(&other.name));
 

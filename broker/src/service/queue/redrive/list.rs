@@ -10,6 +10,7 @@ use pubsub_core::feature::Feature;
 use pubsub_core::group::redrive::{Excluded, Exclusion, Letter, Marks};
 use pubsub_core::ids::{GroupId, Offset, TopicName};
 use pubsub_core::limits::REDRIVE_BATCH_BYTES;
+use pubsub_core::wire::formats::Formats;
 use std::collections::BTreeMap;
 
 /// The minimum number of records that one read examines, even if the client requested fewer.
@@ -34,6 +35,8 @@ pub(crate) struct Listing {
     pub(crate) dead_letter_topic: String,
     pub(crate) entries: Vec<Entry>,
     pub(crate) next: Option<String>,
+    /// The formats of the queue's topic, in which its workers got the jobs.
+    pub(crate) formats: Formats,
     /// The memory lease for `entries`.
     pub(crate) lease: Lease,
     bytes: usize,
@@ -70,6 +73,7 @@ pub(crate) async fn list(
         dead_letter_topic: dead_letter_name,
         entries: vec![],
         next: None,
+        formats: topic.entry.config.formats(),
         lease: Lease::default(),
         bytes: 0,
     };

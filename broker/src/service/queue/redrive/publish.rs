@@ -6,13 +6,16 @@ use super::source::{PARTITIONS_AT_ONCE, Source};
 use crate::service::context::SYSTEM;
 use crate::service::error::{ServiceResult, internal, unavailable};
 use crate::service::groups::coordinator::coordinator_deadline;
+use crate::service::publish::validation::{Values, findings};
 use futures::{StreamExt, TryStreamExt};
 use pubsub_core::group::redrive::{Intent, Letter};
 use pubsub_core::group::requests;
 use pubsub_core::ids::Offset;
 use pubsub_core::limits::REDRIVE_STEP_LETTERS;
 use pubsub_core::record::{Batch, Producer};
+use pubsub_core::validation::Violation;
 use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::wire::formats::Validation;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -20,6 +23,24 @@ use std::time::Duration;
 const APPEND_TIMEOUT: Duration = Duration::from_secs(6);
 
 impl Source<'_> {
+    /// Returns the dead letters that the queue's topic rejects, by their index. Anyone who may
+    /// publish to the dead-letter topic could otherwise bypass validation.
+    pub(super) async fn rejections(
+        &self,
+        letters: &[&Letter],
+    ) -> ServiceResult<BTreeMap<usize, Violation>> {
+        let explained_max = match self.topic.entry.config.validation {
+            Validation::Off => return Ok(BTreeMap::new()),
+            Validation::Report => 0,
+            _ => letters.len(),
+        };
+
+        let value_of = |letter: &&Letter| Some(letter.record().value_bytes()?.into_owned().into());
+        let values = Values::Listed(letters.iter().map(value_of).collect());
+        let found = findings(self.service, self.cx, &self.topic, values, explained_max).await?;
+        Ok(found.explained.into_iter().collect())
+    }
+
     /// Publishes the dead letters that `intent` lists, and then closes the intent at the
     /// coordinator. `known` contains dead letters from the intent's partition that the caller has
     /// already read.

@@ -3,7 +3,7 @@
 use super::nobody;
 use super::rotation::FILL_TIME_MAX;
 use crate::service::Service;
-use crate::service::error::{ServiceResult, unreadable};
+use crate::service::error::{ServiceResult, internal, unreadable};
 use crate::service::read::page::Page;
 use crate::service::router::Operation;
 use crate::service::router::reply::WithBatches;
@@ -234,6 +234,10 @@ async fn read_page(
     }
     if fetch.exact && fetch.isolation == Isolation::ReadCommitted {
         page.aborted = Aborted::among(&page.batches, |batch| view.is_aborted(batch));
+    }
+    if !fetch.exact && !fetch.marks {
+        page.convert_values(usize::MAX, |it| (it.kind, it.unmarked_value().into()))
+            .map_err(|error| internal("convert values", &error))?;
     }
     read.map_err(|error| unreadable(&error))
 }

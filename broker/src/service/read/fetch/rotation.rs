@@ -703,6 +703,7 @@ impl Reading<'_> {
             isolation: self.isolation,
             waits_at_follower: self.waits_at_follower,
             keys: None,
+            marks: !self.exact,
         }
     }
 

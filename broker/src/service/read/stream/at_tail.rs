@@ -141,7 +141,7 @@ impl Follower {
                 cx: &self.cx,
                 topic: &lane.topic,
                 only: self.wanted.only,
-                audience: Audience::Streams,
+                audience: Audience::Streams(self.wanted.formats),
                 positions: lane.positions(),
                 seen_ends: (self.last_read != LastRead::None).then_some(&lane.high_watermarks),
                 starts: is_near_end.then(|| tail_starts(lane)),

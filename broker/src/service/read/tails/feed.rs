@@ -1,6 +1,6 @@
 //! Fills a tail from the log: with new records, and with earlier ones for streams that resume.
 
-use super::{Audience, Encode, Shared};
+use super::{Audience, Shared};
 use crate::service::Service;
 use crate::service::context::SYSTEM;
 use crate::service::error::ServiceResult;
@@ -71,17 +71,20 @@ impl Feed {
         self.shared.state().tail.ends().map(cursor).collect()
     }
 
-    fn has_all_partitions(&self) -> bool {
+    /// Returns whether the topic still has the partitions and the formats of this tail.
+    fn is_current(&self) -> bool {
+        let (id, _, audience) = self.shared.key;
         let image = self.service.broker.image();
-        let current = image.and_then(|image| Topic::of(&image, self.topic.id));
+        let current = image.and_then(|image| Topic::of(&image, id));
         current.is_some_and(|topic| topic.partitions() == self.topic.partitions())
+            && audience.formats(&self.service, id) == self.shared.formats
     }
 
     fn is_needed(&self) -> bool {
         let service = &self.service;
         let partitions = self.cursors().into_iter().map(|cursor| cursor.at);
 
-        self.has_all_partitions()
+        self.is_current()
             && !service.is_stopping()
             && service.require_contact(&SYSTEM, partitions).is_ok()
             && self.has_audience()
@@ -101,7 +104,7 @@ impl Feed {
         let filled = reading.pages(self.cursors(), until).await?;
 
         // The topic may have gained partitions during the wait, which hold older records of a key.
-        if !self.has_all_partitions() {
+        if !self.is_current() {
             return Ok(ControlFlow::Break(()));
         }
 
@@ -125,7 +128,7 @@ impl Feed {
 
     fn append(&self, cursor: Cursor, page: &Page) {
         let partition = page.partition;
-        let (entries, end) = encode(page, Offset::MAX, self.shared.encode);
+        let (entries, end) = encode(page, Offset::MAX, &self.shared);
 
         let watermarks = Page::of(partition, page.replica, page.head(), Vec::new());
 
@@ -191,7 +194,7 @@ fn reading<'a>(service: &'a Service, topic: &'a Topic) -> Reading<'a> {
 
 /// Encodes the first records of a page that are below `below`. Also returns the offset at which the
 /// next read starts.
-fn encode(page: &Page, below: Offset, encode: Encode) -> (Vec<Arc<Entry>>, Offset) {
+fn encode(page: &Page, below: Offset, shared: &Shared) -> (Vec<Arc<Entry>>, Offset) {
     let mut entries = Vec::new();
     let mut next = page.from;
     let mut encoded = Vec::new();
@@ -202,7 +205,7 @@ fn encode(page: &Page, below: Offset, encode: Encode) -> (Vec<Arc<Entry>>, Offse
         }
 
         encoded.clear();
-        let charged = encode(&mut encoded, page.partition, &record);
+        let charged = (shared.encode)(&mut encoded, page.partition, &record, shared.formats);
         let entry = Entry::new(page.partition, &record, &encoded, charged);
         entries.push(Arc::new(entry));
         next = record.offset + 1;
@@ -296,7 +299,7 @@ async fn load(
         }
 
         let reading = reading(service, topic);
-        let read = read_range(reading, at, offsets.clone(), room, shared.encode);
+        let read = read_range(reading, at, offsets.clone(), room, shared);
         let Some(entries) = read.await else {
             return false;
         };
@@ -317,7 +320,7 @@ async fn read_range(
     at: TopicPartition,
     offsets: Range<Offset>,
     mut room: usize,
-    encoder: Encode,
+    shared: &Shared,
 ) -> Option<Vec<Arc<Entry>>> {
     let mut all = Vec::new();
     let mut from = offsets.start;
@@ -331,7 +334,7 @@ async fn read_range(
         let read = reading.leased_page(Cursor::new(at, from), Instant::now());
         let (page, _, _lease) = read.await.ok()?;
 
-        let (entries, next) = encode(&page, offsets.end, encoder);
+        let (entries, next) = encode(&page, offsets.end, shared);
         room = room.checked_sub(entries.iter().map(|entry| entry.bytes()).sum())?;
         if next <= from || from < page.log_start {
             return None;

@@ -13,6 +13,7 @@ use pubsub_core::ids::{LeaderEpoch, Offset};
 use pubsub_core::quota::Rate;
 use pubsub_core::record::{Batch, HEADER_BYTES, Record};
 use pubsub_core::search::batch_of;
+use pubsub_core::wire::formats::Formats;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -60,7 +61,9 @@ impl Reading<'_> {
         filter: &Filter,
         until: Instant,
     ) -> ServiceResult<Filled> {
-        let key = self.tail_key(&cursors).filter(|_| Instant::now() < until);
+        // Tails match records by their keys and headers only.
+        let may_share = Instant::now() < until && filter.values.is_empty();
+        let key = self.tail_key(&cursors).filter(|_| may_share);
         let counted = key.map(|key| Counted::new(self.service, key));
         if let Some(crowd) = counted.as_ref().filter(|it| it.is_crowded)
             && let Some(filled) =
@@ -227,7 +230,7 @@ fn advance(cursors: &mut [Cursor], offsets: &BTreeMap<u32, Offset>) {
 }
 
 /// Polls have several formats, so their tails keep each record as a batch.
-fn encode(out: &mut Vec<u8>, _partition: u32, record: &Record<'_>) -> usize {
+fn encode(out: &mut Vec<u8>, _partition: u32, record: &Record<'_>, _: Formats) -> usize {
     let batch = batch_of(record, LeaderEpoch::default());
     out.extend_from_slice(batch.bytes());
     batch.bytes().len() - HEADER_BYTES
