@@ -14,6 +14,7 @@ use crate::history::HistoryArgs;
 use crate::inspect::InspectArgs;
 use crate::local::LocalArgs;
 use crate::mirror::MirrorCommand;
+use crate::profile::ProfileCommand;
 use crate::publish::PublishArgs;
 use crate::quota::QuotaCommand;
 use crate::restore::RestoreArgs;
@@ -33,8 +34,8 @@ Start here:
   seq 1 1000 | pubsub publish demo-topic
   pubsub subscribe demo-topic --group-id g
 
-Commands connect to the brokers that --brokers names. Without that option, they use the environment variable
-PUBSUB_BROKERS, or else BROKER_API. If neither variable is set, they connect to ports 8081, 8082 and 8083 on
+Commands connect to the brokers that --brokers or --profile names. Otherwise they use the environment variable
+PUBSUB_BROKERS, or else BROKER_API, or else the profile that is in use, or else ports 8081, 8082 and 8083 on
 127.0.0.1. One address is enough: the other brokers are discovered automatically.";
 
 const LOCAL_EXAMPLES: &str = "\
@@ -86,13 +87,13 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Topic(TopicCommand),
     /// Publish records from the command line, from standard input or from a file
-    #[command(after_help = crate::publish::EXAMPLES)]
+    #[command(visible_alias = "produce", after_help = crate::publish::EXAMPLES)]
     Publish(PublishArgs),
     /// List, count and cancel records that were published with a delay
     #[command(subcommand)]
     Delayed(DelayedCommand),
     /// Print records as they arrive
-    #[command(after_help = crate::subscribe::EXAMPLES)]
+    #[command(visible_alias = "consume", after_help = crate::subscribe::EXAMPLES)]
     Subscribe(SubscribeArgs),
     /// Print the newest record of a key in a compacted topic
     #[command(after_help = crate::get::EXAMPLES)]
@@ -121,6 +122,9 @@ pub(crate) enum Command {
     /// Create credentials: a short-lived token (a ticket), or a long-lived token for an application
     #[command(after_help = crate::token::EXAMPLES)]
     Token(TokenArgs),
+    /// Save the addresses and credentials of clusters under names, and switch between them
+    #[command(subcommand, after_help = crate::profile::EXAMPLES)]
+    Profile(ProfileCommand),
     /// Inspect and manage the brokers
     #[command(subcommand)]
     Cluster(ClusterCommand),
@@ -279,6 +283,10 @@ mod tests {
             "pubsub subscribe t --brokers http://a:1,http://b:1 --group-id g --consumer-id c --no-commit --show-idle",
             "pubsub subscribe t --from-offset 5 --max-records 10 --timeout 15000 --prefer-replica 2",
             "pubsub subscribe t --format seed",
+            "pubsub produce t",
+            "pubsub consume t",
+            "pubsub topic ls",
+            "pubsub group ls",
             "pubsub topic create demo-topic --rf 3 --owner-id 1",
         ] {
             Cli::try_parse_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));
@@ -299,6 +307,7 @@ mod tests {
             crate::backup::EXAMPLES,
             crate::restore::EXAMPLES,
             crate::work::EXAMPLES,
+            crate::profile::EXAMPLES,
         ] {
             for line in text
                 .lines()

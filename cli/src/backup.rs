@@ -50,8 +50,10 @@ use pubsub_client::Client;
 use pubsub_client::backup::Backup;
 use pubsub_client::transport::CallError;
 use pubsub_core::backup::CURSOR_MAX;
+use pubsub_core::control::image::TopicConfig;
 use pubsub_core::ids::TopicId;
 use pubsub_core::limits::{DELAY_PARTITIONS, DELAY_TOPIC};
+use pubsub_core::wire::admin::TopicPatch;
 use pubsub_core::wire::error::ProblemCode;
 use records::Partitions;
 use serde::Serialize;
@@ -468,11 +470,21 @@ async fn plan(outage: &Outage<'_>, named: &[String]) -> Result<Manifest, Failure
     }
     let groups = manifest.groups.iter();
     let mut settings = groups.flat_map(|group| group.work.iter().chain(&group.selectors));
-    let has_index = manifest.topics.iter().any(|it| it.config.index_keys());
-    if has_index || settings.any(needs_queue_format) {
+    let mut topics = manifest.topics.iter();
+    if topics.any(|it| needs_level_10(&it.config)) || settings.any(needs_queue_format) {
         manifest.extend_format_for_queues();
     }
     Ok(manifest)
+}
+
+/// Returns whether an older release would restore a topic without some of its settings.
+fn needs_level_10(config: &TopicConfig) -> bool {
+    config.index_keys() || TopicPatch::like(config).describes_values()
+}
+
+/// Returns whether a topic belongs to a schema registry. A tenant's has the tenant's prefix.
+pub(crate) fn holds_schemas(topic: &str) -> bool {
+    topic.ends_with("_schemas")
 }
 
 /// Removes from the manifest the topics that the token may not read, and records them as omitted.

@@ -1,10 +1,12 @@
 //! Selecting and connecting to the brokers that a command uses.
 
 use crate::exit::Failure;
+use crate::profile::{self, Profile};
 use crate::signals::say_after;
 use clap::Args;
 use pubsub_client::Client;
 use pubsub_client::brokers::parse_list;
+use pubsub_client::credentials::Credentials;
 use pubsub_client::transport::{CallError, Notice, Request, Transport, TransportConfig};
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -59,46 +61,75 @@ fn line_start() -> &'static str {
 #[command(next_help_heading = "Brokers")]
 pub(crate) struct Connection {
     /// Broker addresses, separated by commas [default: the environment variable PUBSUB_BROKERS if it is set, otherwise the
-    /// variable BROKER_API, otherwise ports 8081 to 8083 on 127.0.0.1]
+    /// variable BROKER_API, otherwise the profile that is in use, otherwise ports 8081 to 8083 on 127.0.0.1]
     #[arg(long, value_name = "URLS")]
     brokers: Option<String>,
     /// The broker to try first
     #[arg(long, value_name = "URL")]
     broker: Option<String>,
+    /// Use the brokers and credentials of this profile
+    #[arg(long, value_name = "NAME")]
+    profile: Option<String>,
     /// CA certificates (PEM) for verifying https:// brokers
     #[arg(long, value_name = "FILE", env = "PUBSUB_CA_FILE")]
     ca_file: Option<PathBuf>,
 }
 
 impl Connection {
-    /// Returns the initial broker addresses, from the options or the environment.
-    fn list(&self, environment: impl Fn(&str) -> Option<String>) -> String {
+    /// Returns the broker addresses that the options or the environment name. A profile that was
+    /// named for this command overrides the environment.
+    fn list(&self, environment: impl Fn(&str) -> Option<String>) -> Option<String> {
         match (&self.broker, &self.brokers) {
-            (Some(first), Some(others)) => format!("{first},{others}"),
-            (Some(one), None) | (None, Some(one)) => one.clone(),
+            (Some(first), Some(others)) => Some(format!("{first},{others}")),
+            (Some(one), None) | (None, Some(one)) => Some(one.clone()),
+            (None, None) if self.profile.is_some() => None,
             (None, None) => ["PUBSUB_BROKERS", "BROKER_API"]
                 .into_iter()
                 .filter_map(environment)
-                .find(|value| !value.trim().is_empty())
-                .unwrap_or_else(|| DEFAULT_BROKERS.to_owned()),
+                .find(|value| !value.trim().is_empty()),
         }
+    }
+
+    /// Returns where to connect, and with which files.
+    fn destination(&self) -> Result<Profile, Failure> {
+        let listed = self.list(|name| std::env::var(name).ok());
+        // The token of the profile that is in use must not go to other brokers.
+        let profile = match (&listed, self.profile.as_deref()) {
+            (Some(_), None) => None,
+            (_, name) => profile::find(name)?,
+        };
+        let profile = profile.unwrap_or_else(|| Profile {
+            brokers: DEFAULT_BROKERS.to_owned(),
+            token_file: None,
+            ca_file: None,
+        });
+
+        Ok(Profile {
+            brokers: listed.unwrap_or(profile.brokers),
+            ca_file: self.ca_file.clone().or(profile.ca_file),
+            token_file: profile.token_file,
+        })
     }
 
     /// Creates a client that retries for `patience` before it reports that no broker can be
     /// reached.
     pub(crate) async fn client(&self, patience: Duration) -> Result<Client, Failure> {
-        let urls = parse_list(&self.list(|name| std::env::var(name).ok()))
-            .map_err(|error| Failure::usage(error.to_string()))?;
+        let destination = self.destination()?;
+        let urls =
+            parse_list(&destination.brokers).map_err(|error| Failure::usage(error.to_string()))?;
         let notice = (!QUIET.load(Ordering::Relaxed)).then_some(tell as fn(&Notice));
         let mut config = TransportConfig {
             notice,
             ..TransportConfig::default()
         };
+        if let Some(file) = destination.token_file {
+            config.credentials = Credentials::File(file);
+        }
         if let Some(fault) = config.credentials.fault() {
             return Err(Failure::usage(fault));
         }
         config.retry.deadline = patience;
-        if let Some(file) = &self.ca_file {
+        if let Some(file) = &destination.ca_file {
             let pem = std::fs::read(file).map_err(|error| {
                 Failure::usage(format!("can't read {}: {error}", file.display()))
             })?;
@@ -151,7 +182,7 @@ mod tests {
         Connection {
             brokers: brokers.map(str::to_owned),
             broker: broker.map(str::to_owned),
-            ca_file: None,
+            ..Connection::default()
         }
     }
 
@@ -159,18 +190,20 @@ mod tests {
     fn options_come_before_the_environment_and_that_before_the_default() {
         let environment = |name: &str| Some(format!("http://{name}:1"));
         assert_eq!(
-            connection(Some("http://b:1"), Some("http://a:1")).list(environment),
-            "http://a:1,http://b:1"
+            connection(Some("http://b:1"), Some("http://a:1"))
+                .list(environment)
+                .as_deref(),
+            Some("http://a:1,http://b:1")
         );
         assert_eq!(
-            connection(None, None).list(environment),
-            "http://PUBSUB_BROKERS:1"
+            connection(None, None).list(environment).as_deref(),
+            Some("http://PUBSUB_BROKERS:1")
         );
         let seed = |name: &str| (name == "BROKER_API").then(|| "http://x:1".to_owned());
-        assert_eq!(connection(None, None).list(seed), "http://x:1");
         assert_eq!(
-            connection(None, None).list(|_| Some(String::new())),
-            DEFAULT_BROKERS
+            connection(None, None).list(seed).as_deref(),
+            Some("http://x:1")
         );
+        assert_eq!(connection(None, None).list(|_| Some(String::new())), None);
     }
 }

@@ -32,6 +32,7 @@ pub(crate) enum DelayedCommand {
     #[command(
         after_help = "Examples:\n  pubsub delayed list reminders\n  pubsub delayed list reminders --limit 10 -o json"
     )]
+    #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         target: Target,

@@ -2,7 +2,8 @@
 
 use crate::connection::Connection;
 use crate::exit::Failure;
-use crate::subscribe::format::{Format, print_all};
+use crate::formats::FormatArgs;
+use crate::subscribe::format::{Format, formats_for, print_all};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD_NO_PAD;
 use clap::Args;
@@ -34,6 +35,8 @@ pub(crate) struct GetArgs {
     #[arg(short = 'o', long, visible_alias = "output", value_enum)]
     format: Option<Format>,
     #[command(flatten)]
+    formats: FormatArgs,
+    #[command(flatten)]
     connection: Connection,
 }
 
@@ -55,6 +58,7 @@ pub(crate) async fn run(args: GetArgs) -> Result<(), Failure> {
         .connection
         .client(TIMEOUT)
         .await?
+        .with_formats(formats_for(args.format, args.formats))
         .get(&args.topic, key)
         .await?
     else {

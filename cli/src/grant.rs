@@ -28,6 +28,7 @@ pub(crate) enum GrantCommand {
     Set(SetArgs),
     /// List all grants
     #[command(after_help = "Example:\n  pubsub grant list")]
+    #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         output: OutputArgs,
@@ -149,7 +150,7 @@ fn scram_user(argument: &str) -> Result<ScramUser, Failure> {
     let (name, file) = argument.split_once('=').ok_or_else(|| {
         Failure::usage("--scram-user takes NAME=FILE, where the file holds the password")
     })?;
-    let text = std::fs::read_to_string(file).map_err(|error| {
+    let text = pubsub_client::credentials::read_text(file.as_ref()).map_err(|error| {
         Failure::local(format!("cannot read the password file of {name}: {error}"))
     })?;
     Ok(ScramUser::new(name, text.trim_end_matches(['\r', '\n'])))

@@ -1,6 +1,7 @@
 //! `pubsub group`: inspects and manages consumer groups and work queues.
 
 mod jobs;
+mod list;
 mod pause;
 mod redrive;
 mod reset;
@@ -13,7 +14,7 @@ use clap::Subcommand;
 use pubsub_client::admin::Admin;
 use pubsub_client::transport::CallError;
 use pubsub_core::ids::{GroupId, InvalidName, TopicName};
-use pubsub_core::wire::admin::{GroupAssignment, GroupList, GroupPartition, GroupStatus};
+use pubsub_core::wire::admin::{GroupAssignment, GroupPartition, GroupStatus};
 use pubsub_core::wire::error::ProblemCode;
 use std::time::Duration;
 
@@ -24,14 +25,12 @@ const NAMED_MAX: usize = 10;
 /// Commands on consumer groups.
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupCommand {
-    /// List consumer groups
-    #[command(after_help = "Examples:\n  pubsub group list\n  pubsub group list -o json")]
-    List {
-        #[command(flatten)]
-        output: OutputArgs,
-        #[command(flatten)]
-        connection: Connection,
-    },
+    /// List the groups, with their kind, topics and lag
+    #[command(
+        visible_alias = "ls",
+        after_help = "Examples:\n  pubsub group list\n  pubsub group list -o json"
+    )]
+    List(list::ListArgs),
     /// Show a group's members, committed offsets, lag and work queues
     #[command(after_help = "Example:\n  pubsub group describe billing")]
     Describe {
@@ -101,7 +100,8 @@ pub(crate) enum GroupCommand {
         after_help = "Examples:\n  pubsub group reset billing --to earliest\n  \
                             pubsub group reset billing --topic events --partition 2 --to 1500\n  \
                             pubsub group reset billing --topic events --partition 2 --shift-by -100\n  \
-                            pubsub group reset billing --to 2026-05-01 --dry-run"
+                            pubsub group reset billing --to 2026-05-01 --dry-run\n  \
+                            pubsub group reset audit --topic events --to latest --create"
     )]
     Reset(reset::ResetArgs),
     /// List the dead letters of a group's work queue, with their reasons
@@ -129,17 +129,7 @@ pub(crate) enum GroupCommand {
 /// Runs a `pubsub group` subcommand.
 pub(crate) async fn run(command: GroupCommand) -> Result<(), Failure> {
     match command {
-        GroupCommand::List { output, connection } => {
-            output.print(
-                &connection
-                    .client(RETRY_DEADLINE)
-                    .await?
-                    .admin()
-                    .groups()
-                    .await?,
-                list,
-            );
-        }
+        GroupCommand::List(args) => list::run(args).await?,
         GroupCommand::Describe {
             group,
             output,
@@ -228,19 +218,6 @@ async fn known<T>(admin: &Admin, answer: Result<T, CallError>) -> Result<T, Fail
         }
         _ => Err(failure),
     }
-}
-
-fn list(groups: &GroupList) -> String {
-    if groups.groups.is_empty() {
-        return "no groups; a group is created by its first consumer: `pubsub subscribe TOPIC --group-id GROUP`"
-            .to_owned();
-    }
-    let names: Vec<&str> = groups
-        .groups
-        .iter()
-        .map(|group| group.group_id.as_str())
-        .collect();
-    names.join("\n")
 }
 
 fn describe(group: &GroupStatus) -> String {

@@ -2,8 +2,9 @@
 
 use crate::connection::Connection;
 use crate::exit::Failure;
+use crate::formats::FormatArgs;
 use crate::signals::say;
-use crate::subscribe::format::{Format, print_all};
+use crate::subscribe::format::{Format, formats_for, print_all};
 use clap::Args;
 use pubsub_core::filter::Filter;
 use std::time::Duration;
@@ -36,6 +37,8 @@ pub(crate) struct HistoryArgs {
     #[arg(short = 'o', long, visible_alias = "output", value_enum)]
     format: Option<Format>,
     #[command(flatten)]
+    formats: FormatArgs,
+    #[command(flatten)]
     connection: Connection,
 }
 
@@ -44,6 +47,7 @@ pub(crate) async fn run(args: HistoryArgs) -> Result<(), Failure> {
     filter.keys.extend(args.keys);
     let client = args.connection.client(TIMEOUT).await?;
     let history = client
+        .with_formats(formats_for(args.format, args.formats))
         .history(
             &args.topic,
             &filter,

@@ -8,6 +8,7 @@ mod cluster;
 mod connection;
 mod delayed;
 mod exit;
+mod formats;
 mod get;
 mod grant;
 mod group;
@@ -16,6 +17,7 @@ mod inspect;
 mod local;
 mod mirror;
 mod output;
+mod profile;
 mod programs;
 mod publish;
 mod quota;
@@ -79,6 +81,7 @@ async fn command_of(command: Command) -> Result<(), Failure> {
         Command::Grant(command) => grant::run(command).await,
         Command::Tenant(command) => tenant::run(command).await,
         Command::Quota(command) => quota::run(command).await,
+        Command::Profile(command) => profile::run(command),
         Command::Token(args) => token::run(args).await,
         Command::Publish(args) => publish::run(args).await,
         Command::Delayed(command) => delayed::run(command).await,

@@ -13,6 +13,7 @@ mod losses;
 mod plan;
 mod promote;
 mod retention;
+mod schemas;
 mod secret;
 mod selection;
 mod selectors;

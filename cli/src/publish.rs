@@ -5,6 +5,7 @@ mod lines;
 mod once;
 mod recipe;
 mod report;
+mod warnings;
 
 use crate::connection::Connection;
 use crate::exit::Failure;
@@ -29,6 +30,7 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
+use warnings::Warnings;
 
 /// Maximum number of records that have been handed to the producer but whose results have not been
 /// checked yet. The limit is large enough for several batches to be in flight.
@@ -77,6 +79,9 @@ pub(crate) struct PublishArgs {
     /// Parse each input line as a JSON value instead of publishing it as text
     #[arg(long, group = "content")]
     json: bool,
+    /// Publish each input line as text, which is the default, and do not warn of empty lines or lines that look like JSON
+    #[arg(long, group = "content")]
+    text: bool,
     /// Publish each input line unchanged, as binary data
     #[arg(long, group = "content")]
     bytes: bool,
@@ -238,6 +243,7 @@ pub(crate) async fn run(mut args: PublishArgs) -> Result<(), Failure> {
             .map(|(name, value)| (name, value.into()))
             .collect(),
         trace: recipe::inherited_trace(),
+        warnings: (!args.text && args.values != [""]).then(Warnings::new),
     };
     let reading = Reading {
         whole: args.whole,

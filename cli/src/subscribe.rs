@@ -11,14 +11,14 @@ mod topics;
 
 use crate::connection::Connection;
 use crate::exit::Failure;
+use crate::formats::FormatArgs;
 use crate::signals::say;
 use clap::Args;
-use format::Format;
+use format::{Format, formats_for};
 use pubsub_client::consumer::{ConsumeError, ConsumerConfig, Start};
 use pubsub_client::transport::CallError;
 use pubsub_core::amount;
-use pubsub_core::filter::{Filter, parse_condition};
-use pubsub_core::group::work::Condition;
+use pubsub_core::filter::Filter;
 use pubsub_core::limits::{POLL_RECORDS_MAX, POLL_TIMEOUT_MS_MAX};
 use pubsub_core::selector::Selector;
 use pubsub_core::wire::error::ProblemCode;
@@ -47,6 +47,8 @@ Examples:
   pubsub subscribe orders --from 2026-05-01 --partition 0 --max 1000 > records.txt
   pubsub subscribe orders --key customer-7                 only the records with this key
   pubsub subscribe orders --filter header:kind=refund      only the records with this header
+  pubsub subscribe orders --filter value:/user/id=7        only the JSON values with this member
+  pubsub subscribe orders --from 2h --until 1h             one hour of records, then exit
   pubsub subscribe orders --group-id billing               a member of a consumer group
   pubsub subscribe 'orders.*'                              all matching topics, including later ones
 
@@ -68,7 +70,7 @@ time looks like 2026-05-01, 2026-05-01T09:00 or 2026-05-01T09:00:00Z. A Unix tim
 timestamp:<ms since 1970>. A time without a zone is in the local time zone, which the TZ environment variable
 sets.
 
-Each record is printed on one line. If the output goes to a pipe or a file, only the records' values are
+Each record is printed on one line, except with --format raw. If the output goes to a pipe or a file, only the records' values are
 printed by default. With a pattern or several topics, every format names the record's topic, and a value is
 preceded by its topic and a tab.
 
@@ -101,15 +103,19 @@ pub(crate) struct SubscribeArgs {
     /// Print only records whose key starts with this text; may be repeated. A record is printed if any --key or --key-prefix matches
     #[arg(long, value_name = "PREFIX")]
     key_prefix: Vec<String>,
-    /// Print only records that meet this condition: header:NAME=TEXT, header:NAME^=TEXT, key=TEXT or key^=TEXT. If repeated, all must hold
-    #[arg(long, value_name = "CONDITION", value_parser = parse_condition)]
-    filter: Vec<Condition>,
+    /// Print only records that meet this condition: header:NAME=TEXT, header:NAME^=TEXT, key=TEXT, key^=TEXT, value*=TEXT
+    /// (contains), value:/json/pointer=TEXT or value:/json/pointer^=TEXT. If repeated, all must hold
+    #[arg(long, value_name = "CONDITION", value_parser = condition)]
+    filter: Vec<Filter>,
     /// Read only this partition
     #[arg(long, value_name = "N", conflicts_with = "group_id")]
     partition: Option<u32>,
     /// Stop at the current end of the topic instead of waiting for new records
     #[arg(long)]
     until_end: bool,
+    /// Stop before the first record from this time on: a duration (10m means ten minutes ago), or a time in the past
+    #[arg(long, value_name = "TIME", value_parser = start::past, conflicts_with = "last")]
+    until: Option<i64>,
     /// Exit after this many records instead of running until Ctrl-C
     #[arg(long, value_name = "N")]
     max: Option<u64>,
@@ -126,6 +132,8 @@ pub(crate) struct SubscribeArgs {
     /// Output format [default: `labeled` on a terminal, otherwise `value`]
     #[arg(short = 'o', long, visible_alias = "output", value_enum)]
     format: Option<Format>,
+    #[command(flatten)]
+    formats: FormatArgs,
     /// Report polls that return no records
     #[arg(long)]
     show_idle: bool,
@@ -147,6 +155,11 @@ impl SubscribeArgs {
         !self.no_commit && (self.group_id.is_some() || self.consumer_id.is_some())
     }
 
+    /// Returns whether a record with this timestamp is too late for `--until`.
+    fn is_too_late(&self, timestamp_ms: i64) -> bool {
+        self.until.is_some_and(|until| timestamp_ms >= until)
+    }
+
     fn info(&self, text: &str) {
         if !self.quiet {
             say(&format!("[info] {text}"));
@@ -163,7 +176,10 @@ impl SubscribeArgs {
         let mut filter = Filter::default();
         filter.keys.extend(self.key.iter().cloned());
         filter.key_prefixes.extend(self.key_prefix.iter().cloned());
-        filter.conditions.extend(self.filter.iter().cloned());
+        for one in &self.filter {
+            filter.conditions.extend(one.conditions.iter().cloned());
+            filter.values.extend(one.values.iter().cloned());
+        }
         filter
     }
 
@@ -186,7 +202,14 @@ impl SubscribeArgs {
 }
 
 /// Prints records until the requested count or end is reached, or until Ctrl-C.
-pub(crate) async fn run(args: SubscribeArgs) -> Result<(), Failure> {
+pub(crate) async fn run(mut args: SubscribeArgs) -> Result<(), Failure> {
+    args.until_end |= args.until.is_some();
+    if let (Some(Start::Timestamp(from)), Some(until)) = (args.from, args.until)
+        && until <= from
+    {
+        return Err(Failure::usage("--until must be later than --from"));
+    }
+
     let is_selector = Selector::is_meant(&args.topic);
     if is_selector {
         topics::check(&args)?;
@@ -202,11 +225,18 @@ pub(crate) async fn run(args: SubscribeArgs) -> Result<(), Failure> {
         return Ok(());
     }
     let client = args.connection.lasting_client(RETRY_DEADLINE).await?;
+    let client = client.with_formats(formats_for(args.format, args.formats));
     if is_selector {
         topics::run(&client, &args).await
     } else {
         topic::run(&client, &args).await
     }
+}
+
+/// Parses a condition into a filter that has only that one.
+fn condition(text: &str) -> Result<Filter, String> {
+    let mut filter = Filter::default();
+    filter.add_condition(text).map(|()| filter)
 }
 
 /// Parses a duration with a unit, or a number of milliseconds.

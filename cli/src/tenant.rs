@@ -27,6 +27,7 @@ pub(crate) enum TenantCommand {
     Set(SetArgs),
     /// List tenants
     #[command(after_help = "Example:\n  pubsub tenant list")]
+    #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         output: OutputArgs,

@@ -48,6 +48,7 @@ pub(crate) enum TopicCommand {
     #[command(
         after_help = "Examples:\n  pubsub topic list\n  pubsub topic list --internal -o json"
     )]
+    #[command(visible_alias = "ls")]
     List {
         /// Also list internal topics
         #[arg(long)]
@@ -384,8 +385,10 @@ async fn create(args: CreateArgs) -> Result<(), Failure> {
 
     // `TopicCreated` has no field for warnings, such as for a misspelt group, so get them from a
     // change that alters nothing. The topic exists even if that change fails.
-    if request.retention_groups.is_some() {
-        let same = TopicPatch::default().with_retention_groups(request.retention_groups.clone());
+    if request.retention_groups.is_some() || request.schema.is_some() {
+        let same = TopicPatch::default()
+            .with_retention_groups(request.retention_groups.clone())
+            .with_schema(request.schema.clone().map(Some));
         if let Ok(altered) = admin.patch_topic(&request.name, &same, &guard).await {
             for warning in &altered.warnings {
                 crate::signals::say(&format!("[WARN] {warning}"));

@@ -31,6 +31,7 @@ pub(crate) enum TransactionCommand {
     #[command(
         after_help = "Examples:\n  pubsub transaction list\n  pubsub transaction list --topic orders -o json"
     )]
+    #[command(visible_alias = "ls")]
     List {
         /// List only the transactions that write to this topic
         #[arg(long)]

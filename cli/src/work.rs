@@ -5,10 +5,11 @@ mod command;
 mod outcome;
 mod post;
 mod shift;
-mod value;
+pub(crate) mod value;
 
 use crate::connection::Connection;
 use crate::exit::Failure;
+use crate::formats::FormatArgs;
 use clap::Args;
 use command::Command;
 use post::{Endpoint, PostArgs};
@@ -113,6 +114,8 @@ pub(crate) struct WorkArgs {
     /// Exit when no records are left to process and none are waiting for a retry
     #[arg(long)]
     until_empty: bool,
+    #[command(flatten)]
+    formats: FormatArgs,
     /// Print only the output of the commands
     #[arg(long, short)]
     quiet: bool,
@@ -165,6 +168,7 @@ pub(crate) async fn run(args: WorkArgs) -> Result<(), Failure> {
     };
     let client = args.connection.lasting_client(RETRY_DEADLINE).await?;
     let worker = client
+        .with_formats(args.formats.formats())
         .worker(config)
         .map_err(|error| Failure::usage(error.to_string()))?;
     let worker = worker.with_blocked_notice(|blocked| {

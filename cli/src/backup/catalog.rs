@@ -41,6 +41,7 @@ Examples:
 pub(crate) enum BackupsCommand {
     /// List the backups, oldest first
     #[command(after_help = LIST_EXAMPLES)]
+    #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         place: CatalogArgs,

@@ -51,9 +51,8 @@ pub(super) async fn save(
     Ok(unavailable)
 }
 
-/// Returns whether a topic belongs to a schema registry. A tenant's has the tenant's prefix.
 fn holds_schemas(topic: &SavedTopic) -> bool {
-    topic.name.ends_with("_schemas")
+    super::holds_schemas(&topic.name)
 }
 
 async fn save_topics(

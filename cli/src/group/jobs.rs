@@ -4,6 +4,7 @@ use super::set::topic_name;
 use super::{RETRY_DEADLINE, group_name, known};
 use crate::connection::Connection;
 use crate::exit::Failure;
+use crate::formats::FormatArgs;
 use crate::output::{OutputArgs, escaped, or_dash, table};
 use crate::subscribe::format::one_line;
 use clap::Args;
@@ -50,6 +51,8 @@ pub(crate) struct JobArgs {
     /// The queue's topic
     #[arg(long, value_parser = topic_name)]
     topic: TopicName,
+    #[command(flatten)]
+    formats: FormatArgs,
     #[command(flatten)]
     output: OutputArgs,
     #[command(flatten)]
@@ -155,7 +158,8 @@ fn due(at_ms: i64, now_ms: i64) -> String {
 
 /// Prints one job's state and its record.
 pub(super) async fn find(args: JobArgs) -> Result<(), Failure> {
-    let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
+    let client = args.connection.client(RETRY_DEADLINE).await?;
+    let admin = client.with_formats(args.formats.formats()).admin();
     let found = admin
         .job(args.group.as_str(), args.topic.as_str(), args.id)
         .await;

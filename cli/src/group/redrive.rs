@@ -3,6 +3,7 @@
 use super::{RETRY_DEADLINE, group_name, known};
 use crate::connection::Connection;
 use crate::exit::Failure;
+use crate::formats::FormatArgs;
 use crate::output::{OutputArgs, escaped, shortened, table};
 use crate::subscribe::start::shown;
 use clap::Args;
@@ -48,6 +49,8 @@ pub(crate) struct DeadLettersArgs {
     /// Continue a listing that reached its limit
     #[arg(long, value_name = "CURSOR")]
     after: Option<String>,
+    #[command(flatten)]
+    formats: FormatArgs,
     #[command(flatten)]
     output: OutputArgs,
     #[command(flatten)]
@@ -106,7 +109,8 @@ fn id(text: &str) -> Result<DeadLetterId, String> {
 }
 
 pub(super) async fn list(args: DeadLettersArgs) -> Result<(), Failure> {
-    let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
+    let client = args.connection.client(RETRY_DEADLINE).await?;
+    let admin = client.with_formats(args.formats.formats()).admin();
     let mut query = DeadLetterQuery::default();
     let mut letters = Vec::new();
     query.include_redriven = args.include_redriven;

@@ -8,8 +8,10 @@ use crate::subscribe::start::{meant_as, place};
 use clap::{ArgGroup, Args};
 use pubsub_client::admin::Admin;
 use pubsub_client::consumer::Start;
+use pubsub_client::transport::CallError;
 use pubsub_core::ids::GroupId;
 use pubsub_core::wire::admin::{GroupReset, ResetGroupRequest, ResetTo};
+use pubsub_core::wire::client::CommitRequest;
 use pubsub_core::wire::error::ProblemCode;
 
 /// Arguments of `pubsub group reset`.
@@ -32,6 +34,9 @@ pub(crate) struct ResetArgs {
     /// Reset only this partition; can be repeated
     #[arg(long = "partition", value_name = "N", requires = "topic")]
     partitions: Vec<u32>,
+    /// Create the group if it does not exist, so that its first consumer starts at these offsets
+    #[arg(long, requires = "topic", conflicts_with_all = ["dry_run", "shift_by"])]
+    create: bool,
     /// Show the new offsets without changing anything
     #[arg(long)]
     dry_run: bool,
@@ -54,17 +59,42 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), Failure> {
         request = shifted(&admin, &args.group, request, shift).await?;
     }
 
-    let reset = admin.reset_group(args.group.as_str(), &request).await;
-    let beyond = reset
-        .as_ref()
-        .is_err_and(|error| error.problem_code() == Some(ProblemCode::OffsetOutOfRange));
+    let code_of = |reset: &Result<GroupReset, CallError>| reset.as_ref().err()?.problem_code();
+    let mut reset = admin.reset_group(args.group.as_str(), &request).await;
+    if args.create && code_of(&reset) == Some(ProblemCode::GroupNotFound) {
+        create(&admin, &args.group, &request).await?;
+        reset = admin.reset_group(args.group.as_str(), &request).await;
+    }
+
+    let code = code_of(&reset);
     let reset = known(&admin, reset).await;
+    if code == Some(ProblemCode::GroupNotFound) {
+        let hint = "to position a group before its first start, add --topic and --create";
+        return reset.map(drop).map_err(|failure| failure.hint(hint));
+    }
+    let beyond = code == Some(ProblemCode::OffsetOutOfRange);
     if let (true, Some(Start::Offset(offset))) = (beyond, args.to)
         && let Some(meant) = meant_as(offset)
     {
         return reset.map(drop).map_err(|failure| failure.hint(meant));
     }
     args.output.print(&reset?, shown);
+    Ok(())
+}
+
+/// Creates a group by committing that it has processed nothing, which is where it would start.
+async fn create(admin: &Admin, group: &GroupId, reset: &ResetGroupRequest) -> Result<(), Failure> {
+    let commit = CommitRequest {
+        topic: reset.topic.clone().unwrap_or_default(),
+        partition: Some(reset.partitions.as_ref().map_or(0, |all| all[0])),
+        offset: Some(-1),
+        next_offset: None,
+        group_id: Some(group.clone()),
+        consumer_id: None,
+        member_epoch: None,
+        instance: None,
+    };
+    admin.set_position(&commit).await?;
     Ok(())
 }
 

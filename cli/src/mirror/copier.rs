@@ -167,14 +167,21 @@ impl<'a> Copier<'a> {
 
     /// Never returns.
     pub(super) async fn run(&self) {
-        let count = self.slots.len();
-        let lanes = LANES.max(count.div_ceil(ITEMS_MAX)).min(count);
-        let slots_of = |lane| self.slots.iter().skip(lane).step_by(lanes).collect();
-        join_all((0..lanes).map(|lane| self.run_lane(slots_of(lane)))).await;
+        // The other lanes wait for schemas, so those have lanes of their own.
+        let (registries, others): (Vec<_>, Vec<_>) =
+            self.slots.iter().partition(|slot| slot.holds_schemas());
+        let count = LANES
+            .max(others.len().div_ceil(ITEMS_MAX))
+            .min(others.len());
+        let slots_of = |lane| others.iter().copied().skip(lane).step_by(count).collect();
+        let lanes = (0..count).map(slots_of);
+        let lanes = lanes.chain(registries.chunks(ITEMS_MAX).map(<[_]>::to_vec));
+
+        join_all(lanes.map(|slots| self.run_lane(slots, &registries))).await;
         std::future::pending().await
     }
 
-    async fn run_lane(&self, mut slots: Vec<&Slot<'a>>) {
+    async fn run_lane(&self, mut slots: Vec<&Slot<'a>>, registries: &[&Slot<'a>]) {
         let mut parts: Vec<Part<'_, 'a>> = Vec::new();
         loop {
             futures::stream::iter(&parts)
@@ -184,7 +191,7 @@ impl<'a> Copier<'a> {
             parts.retain(|part| part.slot.next.get().is_some());
             self.resume(&slots).await;
 
-            let importing = self.import(std::mem::take(&mut parts));
+            let importing = self.import(std::mem::take(&mut parts), registries);
             parts = join(self.read(&slots), importing).await.0;
 
             // A read serves the first partitions first, so they take turns.
@@ -322,7 +329,22 @@ impl<'a> Copier<'a> {
         has_changed
     }
 
-    async fn import(&self, parts: Vec<Part<'_, 'a>>) {
+    /// Pauses the partitions whose records may refer to schemas that cannot be copied first.
+    async fn await_schemas(&self, registry: &Slot<'a>, parts: &[Part<'_, 'a>]) {
+        let dependent = parts
+            .iter()
+            .filter(|part| !part.batches.is_empty() && registry.has_schemas_of(part.slot));
+        if dependent.clone().next().is_some()
+            && let Err(error) = registry.await_schemas(self.source).await
+        {
+            dependent.for_each(|part| part.slot.pause(error.clone()));
+        }
+    }
+
+    async fn import(&self, mut parts: Vec<Part<'_, 'a>>, registries: &[&Slot<'a>]) {
+        join_all(registries.iter().map(|it| self.await_schemas(it, &parts))).await;
+        parts.retain(|part| part.slot.next.get().is_some());
+
         let mut request = Vec::new();
         let mut bytes = 0;
         for part in parts {

@@ -1,5 +1,6 @@
 //! Converting input lines to records.
 
+use super::warnings::Warnings;
 use crate::exit::with_nearest;
 use crate::subscribe::format::one_line;
 use base64::Engine;
@@ -75,7 +76,7 @@ fn at_column(error: impl ToString) -> String {
 }
 
 /// Converts lines to records.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) struct Recipe {
     pub(super) content: Content,
     pub(super) key: Option<String>,
@@ -83,6 +84,7 @@ pub(super) struct Recipe {
     /// The trace context to add to each record. It is not added with `Content::Record`, because
     /// those records are copied exactly.
     pub(super) trace: Option<TraceContext>,
+    pub(super) warnings: Option<Warnings>,
 }
 
 /// Returns the W3C trace context from the environment variables `TRACEPARENT` and `TRACESTATE`. An
@@ -111,6 +113,10 @@ impl Recipe {
             Content::Text => NewRecord::text(text()?),
             Content::Bytes => NewRecord::binary(line),
         };
+        if let Some(warnings) = &self.warnings {
+            warnings.note(self.content == Content::Text, line);
+        }
+
         let record = record
             .headers(&self.headers)
             .map_err(|error| Refusal::new(error.to_string()))?;
@@ -139,6 +145,8 @@ struct Printed<'a> {
     #[serde(borrow)]
     headers: Option<&'a RawValue>,
     kafka: Option<KafkaForm>,
+    #[serde(default)]
+    json_null: bool,
     #[serde(rename = "_value_text")]
     value_text: Option<String>,
     partition: Option<u32>,
@@ -155,16 +163,25 @@ impl Printed<'_> {
     /// for printing. If the user has edited the printed value, the edited value is used instead.
     fn json_value(&self) -> Result<NewRecord, RecordError> {
         let printed = self.value.get();
+        let is_text = self.kafka.as_ref().is_some_and(|form| form.text);
         if let Some(original) = self
             .value_text
             .as_deref()
-            .filter(|text| one_line(text) == printed)
+            .filter(|text| one_line(text.trim()) == printed)
         {
-            return NewRecord::json_verbatim(original);
+            // Only as text or bytes does JSON keep the white space around it.
+            return match (is_text, original.trim() == original) {
+                (true, _) => Ok(NewRecord::text(original)),
+                (false, true) => NewRecord::json_verbatim(original),
+                (false, false) => Ok(NewRecord::binary(original.as_bytes())),
+            };
         }
+        if self.json_null && printed == "null" {
+            return Ok(NewRecord::json_null());
+        }
+
         // If a Kafka client originally published the value as plain text, publish it as text again.
         // Its printed JSON form contains escapes, which could make the record too large.
-        let is_text = self.kafka.as_ref().is_some_and(|form| form.text);
         match is_text.then(|| serde_json::from_str::<String>(printed)) {
             Some(Ok(text)) => Ok(NewRecord::text(&text)),
             Some(Err(_)) | None => NewRecord::json_text(printed),
@@ -240,6 +257,7 @@ mod tests {
             key: Some("k".to_owned()),
             headers: BTreeMap::new(),
             trace: None,
+            warnings: None,
         };
         serde_json::to_string(&recipe.record(line.as_bytes()).unwrap().unwrap().1.wire()).unwrap()
     }
@@ -250,6 +268,7 @@ mod tests {
             key: None,
             headers: BTreeMap::new(),
             trace: None,
+            warnings: None,
         };
         recipe.record(line.as_bytes()).unwrap_err()
     }

@@ -1,7 +1,9 @@
 //! The output formats for records.
 
 use crate::exit::Failure;
+use crate::formats::FormatArgs;
 use crate::output::escaped;
+use crate::work::value::value as value_of;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use clap::ValueEnum;
@@ -10,11 +12,12 @@ use jiff::tz::TimeZone;
 use pubsub_core::ids::BrokerId;
 use pubsub_core::record::KafkaForm;
 use pubsub_core::wire::client::ReadRecord;
+use pubsub_core::wire::formats::{Formats, ValueFormat};
 use serde::Serialize;
 use std::borrow::Cow;
 use std::io::{Error, IsTerminal, Write};
 
-/// How a record is printed: each on one line, whatever it holds.
+/// How a record is printed. Except with `Raw`, each is on one line, whatever it holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
     /// Only the value. Text and binary values are printed unchanged unless they contain a line break (or, on a terminal,
@@ -28,6 +31,24 @@ pub(crate) enum Format {
     /// One line with labeled fields
     #[value(name = "labeled", alias = "seed")]
     Seed,
+    /// The exact bytes of each value, with nothing between them
+    Raw,
+}
+
+/// Returns the formats in which to request records that are printed as `format`.
+pub(crate) fn formats_for(format: Option<Format>, options: FormatArgs) -> Formats {
+    let exact = (format == Some(Format::Raw)).then_some(ValueFormat::Bytes);
+    options.formats().or(Formats::new(exact, None))
+}
+
+/// What an exact copy needs besides the record as it was read.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Original {
+    pub(super) kafka: Option<KafkaForm>,
+    /// Whether a value of `null` is no tombstone. A Kafka record's form says that itself.
+    pub(super) json_null: bool,
+    /// The value's text, if it is JSON with white space around it.
+    pub(super) padded: Option<String>,
 }
 
 /// A record as `--format json` prints it. It includes everything that `pubsub publish --records`
@@ -40,6 +61,8 @@ struct Exact<'a> {
     record: &'a ReadRecord,
     #[serde(skip_serializing_if = "Option::is_none")]
     kafka: Option<&'a KafkaForm>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    json_null: bool,
     /// The original JSON text of the value. Set only if the value had to be reformatted to fit on
     /// one line.
     #[serde(rename = "_value_text", skip_serializing_if = "Option::is_none")]
@@ -80,10 +103,10 @@ impl Printer {
         &mut self,
         out: &mut impl Write,
         record: &ReadRecord,
-        kafka: Option<&KafkaForm>,
+        original: Option<&Original>,
         replica: Option<BrokerId>,
     ) -> Result<(), Error> {
-        self.write(out, None, record, kafka, replica)
+        self.write(out, None, record, original, replica)
     }
 
     /// Prints the name of a record's topic and the record, followed by a newline.
@@ -101,7 +124,7 @@ impl Printer {
         out: &mut impl Write,
         topic: Option<&str>,
         record: &ReadRecord,
-        kafka: Option<&KafkaForm>,
+        original: Option<&Original>,
         replica: Option<BrokerId>,
     ) -> Result<(), Error> {
         let value = one_line(record.value.get());
@@ -113,17 +136,20 @@ impl Printer {
                 out.write_all(&self.value_bytes(record))?;
                 out.write_all(b"\n")
             }
+            Format::Raw if record.value.get() == "null" => Ok(()),
+            Format::Raw => out.write_all(&value_of(record)),
             Format::Json => {
-                // Add the original JSON text only if the value had to be reformatted to fit on one
-                // line. Omit it if a Kafka client published the value as plain text, because such a
-                // record has no original JSON.
-                let is_changed =
-                    value != record.value.get() && !kafka.is_some_and(|form| form.text);
+                // Add the original text only if the printed value differs from it. A string that a
+                // Kafka client published as plain text has no original JSON.
+                let kafka = original.and_then(|it| it.kafka.as_ref());
+                let is_changed = value != record.value.get() && !kafka.is_some_and(|it| it.text);
+                let padded = original.and_then(|it| it.padded.as_deref());
                 let exact = Exact {
                     topic,
                     record,
                     kafka,
-                    value_text: is_changed.then(|| record.value.get()),
+                    json_null: original.is_some_and(|it| it.json_null),
+                    value_text: padded.or(is_changed.then(|| record.value.get())),
                 };
                 writeln!(out, "{}", one_line(&serde_json::to_string(&exact)?))
             }

@@ -3,6 +3,7 @@
 //! exact copies. Polls do not return them, so this module reads them from the stored batches.
 
 use super::PAUSE;
+use super::format::Original;
 use crate::exit::Failure;
 use crate::signals::say;
 use pubsub_client::Client;
@@ -10,7 +11,7 @@ use pubsub_client::backup::Backup;
 use pubsub_client::transport::CallError;
 use pubsub_core::ids::Offset;
 use pubsub_core::limits::POLL_RECORDS_MAX;
-use pubsub_core::record::{Batch, KafkaForm};
+use pubsub_core::record::{Batch, BatchError, KafkaForm, is_json};
 use pubsub_core::wire::client::ReadRecord;
 use pubsub_core::wire::error::ProblemCode;
 use std::collections::BTreeMap;
@@ -32,11 +33,11 @@ pub(super) struct Forms {
 #[derive(Default)]
 struct Page {
     span: Range<Offset>,
-    /// The Kafka batches in `span`. Other batches are omitted.
+    /// The batches in `span` that have records [with forms](with_forms).
     batches: Vec<Batch>,
-    /// The Kafka-specific details of the records that will be printed next, by offset. They are
-    /// decoded in advance.
-    decoded: BTreeMap<Offset, KafkaForm>,
+    /// The Kafka-specific details and the values of the records that will be printed next, by
+    /// offset. They are decoded in advance.
+    decoded: BTreeMap<Offset, (KafkaForm, Vec<u8>)>,
 }
 
 impl Forms {
@@ -51,9 +52,9 @@ impl Forms {
         }
     }
 
-    /// Returns a record's Kafka-specific details, or `None` if the record was not published by a
-    /// Kafka client. If no broker responds, it keeps retrying, as a poll does.
-    pub(super) async fn of(&mut self, record: &ReadRecord) -> Result<Option<KafkaForm>, Failure> {
+    /// Returns what a record's copy needs besides the record, if anything.
+    /// If no broker responds, it keeps retrying, as a poll does.
+    pub(super) async fn of(&mut self, record: &ReadRecord) -> Result<Option<Original>, Failure> {
         let ReadRecord {
             partition, offset, ..
         } = *record;
@@ -76,22 +77,27 @@ impl Forms {
         let Some(batch) = batch.filter(|batch| batch.base_offset() <= offset) else {
             return Ok(None);
         };
+        if !batch.is_kafka() {
+            let stored = batch.records().find(|it| it.offset == offset);
+            return Ok(stored.map(|stored| http_original(record, stored.value)));
+        }
         if !decoded.contains_key(&offset) {
-            let forms = batch.kafka_forms(offset..offset + u64::from(POLL_RECORDS_MAX));
             let corrupt = |error| {
                 Failure::local(format!(
                     "cannot read offset {offset} of partition {partition}: {error}"
                 ))
             };
-            *decoded = forms.map_err(corrupt)?.into_iter().collect();
+            *decoded =
+                decode(batch, offset..offset + u64::from(POLL_RECORDS_MAX)).map_err(corrupt)?;
         }
-        Ok(decoded.remove(&offset))
+        let found = decoded.remove(&offset);
+        Ok(found.map(|(form, bytes)| kafka_original(record, form, bytes)))
     }
 
     async fn read(&mut self, partition: u32, from: Offset) -> Result<Page, Failure> {
         while !self.is_unsupported {
             match self.backup.export(&self.topic, partition, from).await {
-                Ok(mut page) => {
+                Ok(page) => {
                     if page.log_start > from {
                         say(&format!(
                             "[WARN] in partition {partition}, the records before offset {} were deleted while this command \
@@ -100,10 +106,9 @@ impl Forms {
                             page.log_start
                         ));
                     }
-                    page.batches.retain(Batch::is_kafka);
                     return Ok(Page {
                         span: from..page.next,
-                        batches: page.batches,
+                        batches: page.batches.into_iter().flat_map(with_forms).collect(),
                         ..Page::default()
                     });
                 }
@@ -128,5 +133,63 @@ impl Forms {
             span: 0..Offset::MAX,
             ..Page::default()
         })
+    }
+}
+
+/// Returns the parts of a batch whose copy needs more than a poll returns.
+fn with_forms(batch: Batch) -> Vec<Batch> {
+    if batch.is_kafka() {
+        return vec![batch];
+    }
+    let mut runs = batch.dense().unwrap_or_default();
+    runs.retain(|run| run.records().any(|it| is_ambiguous(it.value)));
+    runs
+}
+
+/// Returns whether other bytes, or a tombstone, can be read as the same JSON as these.
+fn is_ambiguous(bytes: &[u8]) -> bool {
+    bytes == b"null" || (bytes != bytes.trim_ascii() && is_json(bytes))
+}
+
+/// Returns what turns a value that was published over HTTP, and read as JSON, back into its bytes.
+fn http_original(record: &ReadRecord, bytes: &[u8]) -> Original {
+    let json = record.value.get().as_bytes();
+    if json != bytes.trim_ascii() {
+        return Original::default();
+    }
+    Original {
+        kafka: None,
+        json_null: json == b"null",
+        padded: (json != bytes).then(|| String::from_utf8_lossy(bytes).into_owned()),
+    }
+}
+
+fn decode(
+    batch: &Batch,
+    offsets: Range<Offset>,
+) -> Result<BTreeMap<Offset, (KafkaForm, Vec<u8>)>, BatchError> {
+    let mut forms = BTreeMap::from_iter(batch.kafka_forms(offsets.clone())?);
+    let runs = batch.marked_in(offsets, usize::MAX)?;
+    let records = runs.iter().flat_map(Batch::records).filter_map(|record| {
+        let form = forms.remove(&record.offset)?;
+        let bytes = record.value_bytes().unwrap_or_default().into_owned();
+        Some((record.offset, (form, bytes)))
+    });
+    Ok(records.collect())
+}
+
+/// Returns what turns a Kafka value, which was read in any format, back into its bytes.
+fn kafka_original(record: &ReadRecord, mut form: KafkaForm, bytes: Vec<u8>) -> Original {
+    let json = record.value.get();
+    let is_exact = record.value_encoding.is_some() || json.as_bytes() == bytes;
+    let is_tombstone = json == "null" && bytes.is_empty();
+    form.text = !is_exact && !is_tombstone;
+
+    let is_padded = form.text && json.as_bytes() == bytes.trim_ascii();
+    let padded = is_padded.then(|| String::from_utf8_lossy(&bytes).into_owned());
+    Original {
+        kafka: Some(form),
+        json_null: false,
+        padded,
     }
 }

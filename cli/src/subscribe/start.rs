@@ -49,6 +49,21 @@ pub(crate) fn moment(text: &str) -> Result<SystemTime, String> {
     read.map(SystemTime::from).ok_or_else(|| advice.to_owned())
 }
 
+/// Parses a time in the past, or a duration before now, as milliseconds since 1970.
+///
+/// # Errors
+/// Returns a message that lists the accepted formats.
+pub(crate) fn past(text: &str) -> Result<i64, String> {
+    match place(text) {
+        Ok(Start::Timestamp(ms)) if ms <= Timestamp::now().as_millisecond() => Ok(ms),
+        Ok(Start::Timestamp(ms)) => Err(format!("{} is in the future", shown(ms))),
+        Err(reason) if text.starts_with("timestamp:") => Err(reason),
+        Ok(_) | Err(_) => {
+            Err("use a duration such as 10m, or a time such as 2026-05-01T09:00:00".to_owned())
+        }
+    }
+}
+
 /// Returns a hint if an implausibly large offset looks like a timestamp or a date.
 pub(crate) fn meant_as(offset: u64) -> Option<String> {
     if let Some((_, ms)) = time_meant(offset.into()) {

@@ -290,6 +290,13 @@ impl Run<'_, '_> {
     }
 
     async fn print(&mut self, batch: Batch) -> Result<(), Failure> {
+        let mut records = batch.records.iter();
+        if let Some(late) = records.find(|record| self.args.is_too_late(record.ts_ms))
+            && let Some(end) = self.ends.get_mut(&late.partition)
+        {
+            *end = late.offset.min(*end);
+        }
+
         let ends = if self.args.until_end {
             Some(&self.ends)
         } else {

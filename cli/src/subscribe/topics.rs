@@ -11,7 +11,7 @@ use pubsub_client::Client;
 use pubsub_client::consumer::{ConsumeError, Start, TopicsConsumer};
 use pubsub_core::ids::{Offset, TopicId};
 use pubsub_core::selector::Selector;
-use pubsub_core::wire::selected::{SelectedRecord, SelectedTopic};
+use pubsub_core::wire::selected::{PolledTopics, SelectedRecord, SelectedTopic};
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
@@ -32,6 +32,11 @@ pub(super) fn check(args: &SubscribeArgs) -> Result<(), Failure> {
     } else if has_id && !args.record_filter().is_empty() {
         (
             "a filter with --group-id or --consumer-id",
+            "leave out --group-id and --consumer-id",
+        )
+    } else if has_id && args.until.is_some() {
+        (
+            "--until with --group-id or --consumer-id",
             "leave out --group-id and --consumer-id",
         )
     } else if has_id && args.no_commit && args.from.is_some() {
@@ -124,6 +129,9 @@ impl Run<'_> {
                 say("[idle] no records");
             }
 
+            if self.args.until.is_some() {
+                self.stop_at_until(&mut polled);
+            }
             polled.records.truncate(out.left);
             for SelectedRecord { topic, record, .. } in &polled.records {
                 let print = |text: &mut Vec<u8>| printer.print_with_topic(text, topic, record);
@@ -147,6 +155,27 @@ impl Run<'_> {
             }
             out.commit().await;
         }
+    }
+
+    /// Ends each partition at its first record that is too late, and drops the records from there on.
+    fn stop_at_until(&mut self, polled: &mut PolledTopics) {
+        let ids = polled
+            .topics
+            .iter()
+            .map(|it| (it.topic.as_str(), it.topic_id));
+        let ids: BTreeMap<_, _> = ids.collect();
+        polled
+            .records
+            .retain(|SelectedRecord { topic, record, .. }| {
+                let Some(place) = ids.get(topic.as_str()).map(|id| (*id, record.partition)) else {
+                    return true;
+                };
+                if self.args.is_too_late(record.ts_ms) {
+                    let end = self.ends.entry(place).or_insert(record.offset);
+                    *end = record.offset.min(*end);
+                }
+                self.ends.get(&place).is_none_or(|end| record.offset < *end)
+            });
     }
 
     /// Reports the topics whose assignment or error has changed.

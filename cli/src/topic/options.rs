@@ -1,13 +1,18 @@
-//! The retention groups, key index, partitioner, deduplication window and Kafka settings, for
+//! The retention groups, key index, formats, validation, partitioner, deduplication window and Kafka settings, for
 //! `pubsub topic create` and `alter`.
 
 use super::Limit;
-use crate::output::escaped;
+use crate::output::{escaped, shortened};
 use clap::Args;
+use pubsub_client::credentials::read_text;
 use pubsub_core::amount;
 use pubsub_core::control::image::TopicConfig;
 use pubsub_core::ids::{GroupId, InvalidName};
 use pubsub_core::wire::admin::{Partitioner, TopicPatch};
+use pubsub_core::wire::formats::{KeyFormat, Schema, Validation, ValueFormat};
+
+/// `-o json` has the whole schema.
+const SCHEMA_CHARS_SHOWN: usize = 80;
 
 #[derive(Debug, Args)]
 pub(super) struct OptionArgs {
@@ -24,6 +29,21 @@ pub(super) struct OptionArgs {
     /// Delete the index of each key's records
     #[arg(long, conflicts_with = "index_keys")]
     no_index_keys: bool,
+    /// How values are returned over HTTP, and what validation requires of them. New topics default to auto
+    #[arg(long, value_name = "auto|json|text|bytes")]
+    value_format: Option<ValueFormat>,
+    /// How keys are returned over HTTP. New topics default to auto
+    #[arg(long, value_name = "auto|bytes")]
+    key_format: Option<KeyFormat>,
+    /// What happens to a value that does not match the format or the schema. New topics default to off
+    #[arg(long, value_name = "off|report|enforce")]
+    validation: Option<Validation>,
+    /// A file with the JSON Schema of the values. Requires the value format json
+    #[arg(long, value_name = "FILE", value_parser = schema)]
+    schema: Option<Schema>,
+    /// Remove the schema
+    #[arg(long, conflicts_with = "schema")]
+    no_schema: bool,
     /// How a record's key selects its partition; murmur2 agrees with Kafka's Java client. New topics default to crc32c
     #[arg(long, value_name = "crc32c|murmur2", value_parser = partitioner)]
     partitioner: Option<Partitioner>,
@@ -42,6 +62,10 @@ impl OptionArgs {
         let mut options = TopicPatch::default().with_partitioner(self.partitioner);
         options.dedup_window_ms = self.dedup_window.map(|window| window.0);
         options.index_keys = (self.index_keys || self.no_index_keys).then_some(self.index_keys);
+        options.value_format = self.value_format;
+        options.key_format = self.key_format;
+        options.validation = self.validation;
+        options.schema = (self.no_schema || self.schema.is_some()).then(|| self.schema.clone());
         if self.no_retention_groups || !self.retention_group.is_empty() {
             options.retention_groups = Some(self.retention_group.iter().cloned().collect());
         }
@@ -60,6 +84,11 @@ impl OptionArgs {
 
 fn group_name(text: &str) -> Result<GroupId, InvalidName> {
     GroupId::try_from(text)
+}
+
+fn schema(file: &str) -> Result<Schema, String> {
+    let text = read_text(file.as_ref()).map_err(|error| format!("can't read the file: {error}"))?;
+    serde_json::from_str(&text).map_err(|error| format!("the file is not JSON: {error}"))
 }
 
 fn partitioner(text: &str) -> Result<Partitioner, String> {
@@ -93,8 +122,25 @@ pub(super) fn describe(config: &TopicConfig) -> String {
     let index = config
         .index_keys()
         .then(|| "keys indexed     yes\n".to_owned());
+    let (value, key, validation) = (
+        config.value_format(),
+        config.key_format(),
+        config.validation(),
+    );
+    let values = [
+        (!value.is_default()).then(|| format!("value format     {value}\n")),
+        (!key.is_default()).then(|| format!("key format       {key}\n")),
+        (!validation.is_default()).then(|| format!("validation       {validation}\n")),
+        config.schema().map(|it| {
+            format!(
+                "schema           {}\n",
+                shortened(it.as_str(), SCHEMA_CHARS_SHOWN)
+            )
+        }),
+    ];
     groups
         .chain(index)
+        .chain(values.into_iter().flatten())
         .chain(partitioner)
         .chain(window)
         .chain(settings)

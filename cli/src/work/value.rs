@@ -6,7 +6,7 @@ use pubsub_core::wire::client::ReadRecord;
 
 /// Returns the value as it was published: the text of a string, the raw bytes of a binary value, or
 /// otherwise the JSON text.
-pub(super) fn value(record: &ReadRecord) -> Vec<u8> {
+pub(crate) fn value(record: &ReadRecord) -> Vec<u8> {
     let json = record.value.get();
     let text = json
         .starts_with('"')

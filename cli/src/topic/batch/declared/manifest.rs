@@ -3,6 +3,7 @@
 
 use pubsub_core::ids::GroupId;
 use pubsub_core::wire::admin::{self, TopicCreation};
+use pubsub_core::wire::formats;
 use pubsub_core::{amount, record};
 use serde::de::{Error, IgnoredAny};
 use serde::{Deserialize, Deserializer};
@@ -42,6 +43,10 @@ struct Spec {
     compression: Compression,
     unclean_election: bool,
     index_keys: bool,
+    value_format: Option<ValueFormat>,
+    key_format: Option<KeyFormat>,
+    validation: Option<Validation>,
+    schema: Option<formats::Schema>,
     partitioner: Option<Partitioner>,
     #[serde(deserialize_with = "duration")]
     dedup_window: Option<u64>,
@@ -84,6 +89,27 @@ enum Partitioner {
     Murmur2,
 }
 
+#[derive(Deserialize)]
+enum ValueFormat {
+    Auto,
+    Json,
+    Text,
+    Bytes,
+}
+
+#[derive(Deserialize)]
+enum KeyFormat {
+    Auto,
+    Bytes,
+}
+
+#[derive(Deserialize)]
+enum Validation {
+    None,
+    Report,
+    Enforce,
+}
+
 impl Manifest {
     /// Returns the request that creates the topic. Adds the fields that the request cannot express
     /// to `left_out`.
@@ -121,6 +147,22 @@ impl Manifest {
             })
             .with_unclean_election(spec.unclean_election.then_some(true))
             .with_index_keys(spec.index_keys.then_some(true))
+            .with_value_format(match spec.value_format {
+                None | Some(ValueFormat::Auto) => None,
+                Some(ValueFormat::Json) => Some(formats::ValueFormat::Json),
+                Some(ValueFormat::Text) => Some(formats::ValueFormat::Text),
+                Some(ValueFormat::Bytes) => Some(formats::ValueFormat::Bytes),
+            })
+            .with_key_format(match spec.key_format {
+                None | Some(KeyFormat::Auto) => None,
+                Some(KeyFormat::Bytes) => Some(formats::KeyFormat::Bytes),
+            })
+            .with_validation(match spec.validation {
+                None | Some(Validation::None) => None,
+                Some(Validation::Report) => Some(formats::Validation::Report),
+                Some(Validation::Enforce) => Some(formats::Validation::Enforce),
+            })
+            .with_schema(spec.schema)
             .with_partitioner(partitioner)
             .with_dedup_window_ms(spec.dedup_window.map(Some))
     }
