@@ -23,6 +23,7 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::{CustomResource, CustomResourceExt, KubeSchema};
+use pubsub_core::wire::formats;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, json};
@@ -121,6 +122,22 @@ pub struct TopicSpec {
     /// Whether brokers index the records of each key, so that reads by key need not scan the topic. Not allowed with the cleanup policy Compact.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub index_keys: bool,
+    /// How values are returned over HTTP, and what validation requires of them. Defaults to Auto.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "value_format_schema")]
+    pub value_format: Option<ValueFormat>,
+    /// How keys are returned over HTTP. Defaults to Auto.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "key_format_schema")]
+    pub key_format: Option<KeyFormat>,
+    /// Whether a value that does not match valueFormat or schema is reported or rejected. Defaults to None. Requires the valueFormat Json or Text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "validation_schema")]
+    pub validation: Option<Validation>,
+    /// The JSON Schema of the values, of at most 32 KiB. Requires the valueFormat Json, and has an effect only with validation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "any_object_schema")]
+    pub schema: Option<formats::Schema>,
     /// Maximum size of a record in bytes, for example 512Ki. Defaults to 1Mi, and can be at most 10Mi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "byte_size_schema")]
@@ -240,6 +257,31 @@ pub enum Partitioner {
     Crc32c,
     /// Hashes the key with Murmur2, as Kafka's Java client does.
     Murmur2,
+}
+
+/// How values are returned over HTTP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ValueFormat {
+    Auto,
+    Json,
+    Text,
+    Bytes,
+}
+
+/// How keys are returned over HTTP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeyFormat {
+    Auto,
+    Bytes,
+}
+
+/// What happens to an invalid value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Validation {
+    /// The brokers call this `off`, which YAML would read as a boolean.
+    None,
+    Report,
+    Enforce,
 }
 
 /// Whether records must be encrypted at rest.
@@ -395,6 +437,22 @@ fn namespace_schema(_: &mut SchemaGenerator) -> Schema {
 
 fn partitioner_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({"type": "string", "enum": ["Crc32c", "Murmur2"]})
+}
+
+fn value_format_schema(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({"type": "string", "enum": ["Auto", "Json", "Text", "Bytes"]})
+}
+
+fn key_format_schema(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({"type": "string", "enum": ["Auto", "Bytes"]})
+}
+
+fn validation_schema(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({"type": "string", "enum": ["None", "Report", "Enforce"]})
+}
+
+fn any_object_schema(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({"type": "object", "x-kubernetes-preserve-unknown-fields": true})
 }
 
 fn replicas_schema(_: &mut SchemaGenerator) -> Schema {

@@ -130,6 +130,12 @@ spec:
                   type: string
                 description: Kafka topic settings that have no field here, such as min.compaction.lag.ms. Values are strings. A setting that is not listed keeps its current value.
                 type: object
+              keyFormat:
+                description: How keys are returned over HTTP. Defaults to Auto.
+                enum:
+                - Auto
+                - Bytes
+                type: string
               maxRecordBytes:
                 description: Maximum size of a record in bytes, for example 512Ki. Defaults to 1Mi, and can be at most 10Mi.
                 maxLength: 16
@@ -187,6 +193,10 @@ spec:
                     maxItems: 32
                     type: array
                 type: object
+              schema:
+                description: The JSON Schema of the values, of at most 32 KiB. Requires the valueFormat Json, and has an effect only with validation.
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               topicName:
                 description: Name of the topic on the brokers. Defaults to the name of this object. In a tenant it gets the tenant's prefix, and status.topicName shows the full name. Immutable.
                 maxLength: 200
@@ -201,6 +211,21 @@ spec:
                 default: false
                 description: Whether an out-of-sync replica may become leader when no in-sync replica is available. This restores availability, but loses acknowledged records.
                 type: boolean
+              validation:
+                description: Whether a value that does not match valueFormat or schema is reported or rejected. Defaults to None. Requires the valueFormat Json or Text.
+                enum:
+                - None
+                - Report
+                - Enforce
+                type: string
+              valueFormat:
+                description: How values are returned over HTTP, and what validation requires of them. Defaults to Auto.
+                enum:
+                - Auto
+                - Json
+                - Text
+                - Bytes
+                type: string
             type: object
             x-kubernetes-validations:
             - message: minInSyncReplicas must not be more than replicationFactor

@@ -9,9 +9,11 @@ use pubsub_core::ids::GroupId;
 use pubsub_core::limits::{DEDUP_WINDOW_MS_MAX, LARGE_RECORD_BYTES_MAX, min_isr_default};
 use pubsub_core::record::Compression;
 use pubsub_core::wire::admin::{Partitioner, TopicCreation, TopicDescription, TopicPatch};
+use pubsub_core::wire::formats::{KeyFormat, Schema, Validation, ValueFormat};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// The brokers' default replication factor. In a cluster with fewer brokers, the default is the
 /// number of brokers.
@@ -44,6 +46,14 @@ pub struct Desired {
     pub compact: bool,
     /// Whether brokers index the records of each key.
     pub index_keys: bool,
+    /// How values are returned over HTTP.
+    pub value_format: ValueFormat,
+    /// How keys are returned over HTTP.
+    pub key_format: KeyFormat,
+    /// What happens to an invalid value.
+    pub validation: Validation,
+    /// The JSON Schema of the values.
+    pub schema: Option<Schema>,
     /// Whether a replica that is not in sync, and may therefore lack committed records, can become
     /// leader.
     pub unclean_election: bool,
@@ -195,6 +205,22 @@ impl Desired {
             compact: spec.cleanup_policy == CleanupPolicy::Compact,
             unclean_election: spec.unclean_election,
             index_keys: spec.index_keys,
+            value_format: match spec.value_format {
+                None | Some(crd::ValueFormat::Auto) => ValueFormat::Auto,
+                Some(crd::ValueFormat::Json) => ValueFormat::Json,
+                Some(crd::ValueFormat::Text) => ValueFormat::Text,
+                Some(crd::ValueFormat::Bytes) => ValueFormat::Bytes,
+            },
+            key_format: match spec.key_format {
+                None | Some(crd::KeyFormat::Auto) => KeyFormat::Auto,
+                Some(crd::KeyFormat::Bytes) => KeyFormat::Bytes,
+            },
+            validation: match spec.validation {
+                None | Some(crd::Validation::None) => Validation::Off,
+                Some(crd::Validation::Report) => Validation::Report,
+                Some(crd::Validation::Enforce) => Validation::Enforce,
+            },
+            schema: spec.schema.clone(),
             partitioner: spec.partitioner.map(|partitioner| match partitioner {
                 crd::Partitioner::Crc32c => Partitioner::Crc32c,
                 crd::Partitioner::Murmur2 => Partitioner::Murmur2,
@@ -234,6 +260,10 @@ impl Desired {
             .with_compact(self.compact.then_some(true))
             .with_unclean_election(self.unclean_election.then_some(true))
             .with_index_keys(self.index_keys.then_some(true))
+            .with_value_format(Some(self.value_format).filter(|it| !it.is_default()))
+            .with_key_format(Some(self.key_format).filter(|it| !it.is_default()))
+            .with_validation(Some(self.validation).filter(|it| !it.is_default()))
+            .with_schema(self.schema.clone().map(Some))
             .with_partitioner(self.partitioner)
             .with_dedup_window_ms(self.dedup_window_ms.map(Some))
             .with_kafka_settings(self.kafka_patch(|_| true))
@@ -320,6 +350,30 @@ impl Desired {
             Some(config.index_keys().to_string()),
             Some(self.index_keys.to_string()),
         );
+        for (field, actual, declared) in [
+            (
+                "valueFormat",
+                config.value_format().name(),
+                self.value_format.name(),
+            ),
+            (
+                "keyFormat",
+                config.key_format().name(),
+                self.key_format.name(),
+            ),
+            (
+                "validation",
+                config.validation().name(),
+                self.validation.name(),
+            ),
+        ] {
+            compare(field, Some(actual.to_owned()), Some(declared.to_owned()));
+        }
+        compare(
+            "schema",
+            config.schema().as_ref().map(summary),
+            self.schema.as_ref().map(summary),
+        );
         compare(
             "cleanupPolicy",
             Some(policy(config.compact)),
@@ -392,11 +446,26 @@ impl Desired {
             .with_compression(differs("compression").then_some(self.compression))
             .with_unclean_election(differs("uncleanElection").then_some(self.unclean_election))
             .with_index_keys(differs("indexKeys").then_some(self.index_keys))
+            .with_value_format(differs("valueFormat").then_some(self.value_format))
+            .with_key_format(differs("keyFormat").then_some(self.key_format))
+            .with_validation(differs("validation").then_some(self.validation))
+            .with_schema(differs("schema").then(|| self.schema.clone()))
             .with_partitioner(self.partitioner)
             .with_dedup_window_ms(sends_window.then_some(self.dedup_window_ms))
             .with_kafka_settings(self.kafka_patch(differs))
             .with_owner(Some(Some(owner)))
     }
+}
+
+/// Identifies a schema, which is too long for a condition or an event.
+fn summary(schema: &Schema) -> String {
+    let mut hasher = DefaultHasher::new();
+    schema.hash(&mut hasher);
+    format!(
+        "{} bytes with hash {:016x}",
+        schema.as_str().len(),
+        hasher.finish()
+    )
 }
 
 fn policy(compact: bool) -> String {

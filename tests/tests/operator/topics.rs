@@ -333,6 +333,36 @@ async fn adding_partitions_to_a_compacted_topic_records_a_warning() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
+async fn a_schema_is_set_changed_and_removed_with_the_spec() {
+    let space = space("schema").await;
+    let cluster = CLUSTER.get().await;
+    let _operator = Operator::of(&space, "operator-0", &cluster, &[]);
+    let topic = unique("orders");
+    let with_schema = |schema: &Value| json!({"topicName": topic, "valueFormat": "Json", "validation": "Enforce", "schema": schema});
+
+    for kind in ["integer", "string"] {
+        let schema = json!({"properties": {"total": {"type": kind}}});
+        space.apply("t", &with_schema(&schema)).await.unwrap();
+        space.ready("t").await;
+        let config = described(&cluster, &topic).await.unwrap()["config"].take();
+        assert_eq!(config["validation"], "enforce");
+        assert_eq!(config["schema"], schema);
+    }
+
+    let unusable = with_schema(&json!({"type": "text"}));
+    space.apply("t", &unusable).await.unwrap();
+    space.until("t", "Ready", "False", "RejectedByBroker").await;
+
+    let spec = json!({"topicName": topic, "keyFormat": "Bytes"});
+    space.apply("t", &spec).await.unwrap();
+    space.ready("t").await;
+    let config = described(&cluster, &topic).await.unwrap()["config"].take();
+    let settings = ["key_format", "value_format", "validation", "schema"].map(|it| &config[it]);
+    assert_eq!(json!(settings), json!(["bytes", null, null, null]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a control plane: make operator"]
 async fn what_others_change_or_delete_comes_back_with_an_event() {
     let space = space("drift").await;
     let cluster = CLUSTER.get().await;
