@@ -57,6 +57,7 @@ mod streams;
 mod tls;
 mod transaction_admin;
 mod transactions_read;
+mod values;
 mod voters;
 mod wildcards;
 mod work;

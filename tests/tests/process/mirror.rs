@@ -11,6 +11,7 @@ mod promotion_kills;
 mod redrives;
 mod retention;
 mod rollbacks;
+mod schemas;
 mod selectors;
 mod stale;
 mod stalls;
