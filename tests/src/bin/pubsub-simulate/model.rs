@@ -30,6 +30,7 @@ mod status;
 mod subscriptions;
 mod tenants;
 mod transactions;
+mod values;
 mod verdicts;
 mod volumes;
 pub(crate) mod workload;

@@ -34,6 +34,7 @@ impl Run {
             murmur2,
             allows_huge,
             segment_ms,
+            validation,
             ..
         } = &self.topics[topic];
         let agrees = |found: Value| {
@@ -41,6 +42,8 @@ impl Run {
             found["partition_count"] == partitions.len()
                 && config["compact"] == *compact
                 && (config["index_keys"] == true) == self.topics[topic].index_keys
+                && config["validation"].as_str().unwrap_or("off") == validation.name()
+                && config["schema"].is_null() == validation.is_default()
                 && config["retention_ms"].is_null()
                 && (config["partitioner"] == "murmur2") == *murmur2
                 // Do not compare `max_record_bytes` for a dead-letter topic, because brokers set

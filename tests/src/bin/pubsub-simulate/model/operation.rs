@@ -98,6 +98,10 @@ pub(super) enum Action {
         pick: usize,
     },
     RepeatKeyed,
+    /// Lets the topic reject invalid values, until an action that the model cannot predict then.
+    Enforce(Protocol),
+    /// Reads the topic and its dead letters over HTTP in the format `bytes`.
+    ReadBytes,
     CancelDelayed,
     CancelAllDelayed,
     LookUp,

@@ -5,12 +5,33 @@ use super::operation::Protocol;
 use super::record::{Expected, Sample};
 use super::run::{Run, TOPICS};
 use super::state::{Position, number, position_of};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use pubsub_core::kafka::Api;
+use pubsub_core::wire::formats::INVALID_VALUE;
 use pubsub_tests::http::items;
 use pubsub_tests::kafka::batch::{Producer, encode};
 use pubsub_tests::kafka::request::Request;
 use serde_json::{Value, json};
+use uuid::Uuid;
+
+const INVALID_RECORD: i16 = 87;
+
+/// The response to a batch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Published {
+    At(usize),
+    Invalid,
+}
+
+impl Published {
+    /// Returns the offset of a batch that must not be rejected.
+    pub(super) fn accepted(self) -> Result<usize> {
+        match self {
+            Self::At(offset) => Ok(offset),
+            Self::Invalid => bail!("the batch was rejected as invalid"),
+        }
+    }
+}
 
 impl Run {
     pub(super) fn sample(&self, sample: Sample) -> Expected {
@@ -37,10 +58,17 @@ impl Run {
             if self.is_refused(topic, protocol, partition, &batch).await? {
                 continue;
             }
-            let offset = match protocol {
-                Protocol::Http => self.publish_http(topic, partition, &batch).await?,
-                Protocol::Kafka => self.publish_kafka(topic, partition, &batch).await?,
-            };
+            let published = self.send_batch(topic, protocol, partition, &batch, None);
+            let published = published.await?;
+            if self.rejects(topic, &batch) {
+                ensure!(
+                    published == Published::Invalid,
+                    "an invalid batch was stored"
+                );
+                self.reach("an invalid batch is rejected", true);
+                continue;
+            }
+            let offset = published.accepted()?;
             self.append_batch(topic, (partition, offset), batch)?;
             self.read_first_time(topic, (partition, offset)).await?;
         }
@@ -69,7 +97,10 @@ impl Run {
         let batch = vec![record];
         let offset = match &response {
             Some(response) => number(&response["offset"])?,
-            None => self.publish_http(topic, partition, &batch).await?,
+            None => self
+                .publish_http(topic, partition, &batch, None)
+                .await?
+                .accepted()?,
         };
         if response.is_none() && offset > end {
             self.reach("a publish with an unknown outcome was stored", true);
@@ -123,16 +154,34 @@ impl Run {
         self.check_end(topic, from, &offsets).await
     }
 
+    /// Sends the first batch of an idempotent producer: of `producer`, or else of a new one.
+    pub(super) async fn send_batch(
+        &self,
+        topic: usize,
+        protocol: Protocol,
+        partition: usize,
+        batch: &[Expected],
+        producer: Option<i64>,
+    ) -> Result<Published> {
+        match protocol {
+            Protocol::Http => self.publish_http(topic, partition, batch, producer).await,
+            Protocol::Kafka => self.publish_kafka(topic, partition, batch, producer).await,
+        }
+    }
+
     async fn publish_http(
         &self,
         topic: usize,
         partition: usize,
         batch: &[Expected],
-    ) -> Result<usize> {
+        producer: Option<i64>,
+    ) -> Result<Published> {
         let records: Vec<_> = batch.iter().map(|record| &record.http).collect();
         let content = self.caller.content(&json!({"records": records}));
-        let content = content.with("Producer-Id", &uuid::Uuid::new_v4().to_string());
+        let producer =
+            producer.map_or_else(Uuid::new_v4, |id| Uuid::from_u64_pair(0, id.unsigned_abs()));
         let content = content
+            .with("Producer-Id", &producer.to_string())
             .with("Producer-Epoch", "0")
             .with("Producer-Seq", "0");
         let operation = format!(
@@ -143,8 +192,11 @@ impl Run {
             .caller
             .send_idempotent(self.via, &operation, content)
             .await?;
+        if response.status == 422 && response.json()["detail"][0]["type"] == INVALID_VALUE {
+            return Ok(Published::Invalid);
+        }
         ensure!(response.status == 200, "{response}");
-        number(&response.json()["results"][0]["offset"])
+        number(&response.json()["results"][0]["offset"]).map(Published::At)
     }
 
     async fn publish_kafka(
@@ -152,10 +204,11 @@ impl Run {
         topic: usize,
         partition: usize,
         batch: &[Expected],
-    ) -> Result<usize> {
+        producer: Option<i64>,
+    ) -> Result<Published> {
         let records: Vec<_> = batch.iter().map(|record| record.kafka.clone()).collect();
         let producer = Producer {
-            id: rand::random_range(1..i64::MAX),
+            id: producer.unwrap_or_else(|| rand::random_range(1..i64::MAX)),
             epoch: 0,
             sequence: 0,
         };
@@ -164,12 +217,15 @@ impl Run {
             ..self.request(topic, partition)
         };
         let response = self.kafka(Api::Produce, &request).await?;
+        if response.code == INVALID_RECORD {
+            return Ok(Published::Invalid);
+        }
         ensure!(
             response.code == 0,
             "Produce returned error code {}",
             response.code
         );
-        Ok(response.number.try_into()?)
+        Ok(Published::At(response.number.try_into()?))
     }
 
     /// Adds a record to the model. `found` is the record as the broker returned it, and provides

@@ -150,6 +150,7 @@ impl Run {
             self.check_brokers()?;
         }
 
+        self.relax_validation().await?;
         if let Some(clients) = clients {
             self.begin_step("the history of the concurrent clients");
             clients.check(&self.caller).await?;
@@ -206,6 +207,9 @@ impl Run {
         ) {
             self.await_delayed().await?;
         }
+        if !action.allows_enforcement() {
+            self.relax_validation().await?;
+        }
         match *action {
             Action::Publish {
                 protocol,
@@ -229,6 +233,8 @@ impl Run {
             Action::StreamLive { sample, pick } => self.stream_live(topic, sample, pick).await,
             Action::CancelAllDelayed => self.cancel_all_scheduled(topic).await,
             Action::RepeatKeyed => self.repeat_keyed(topic).await,
+            Action::Enforce(protocol) => self.enforce(topic, protocol).await,
+            Action::ReadBytes => self.read_bytes(topic).await,
             Action::CancelDelayed => self.cancel_scheduled(topic).await,
             Action::LookUp => self.look_up(topic).await,
             Action::Pause { queue } => self.pause(topic, queue).await,

@@ -5,6 +5,7 @@ use super::applications::Keyed;
 use super::record::{Expected, Visibility};
 use anyhow::{Context, Result, bail, ensure};
 use pubsub_core::wire::admin::Partitioner;
+use pubsub_core::wire::formats::Validation;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A partition and an offset.
@@ -17,6 +18,7 @@ pub(super) struct Topic {
     pub(super) partitions: Vec<Log>,
     pub(super) compact: bool,
     pub(super) index_keys: bool,
+    pub(super) validation: Validation,
     /// Whether compaction can remove a tombstone within the run.
     pub(super) expires_tombstones: bool,
     pub(super) murmur2: bool,

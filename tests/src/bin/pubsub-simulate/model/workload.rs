@@ -39,6 +39,7 @@ const USES: &[Feature] = &[
     STREAMS,
     LARGE_RECORDS,
     GRANTS,
+    VALUES,
 ];
 /// What operators and machines do meanwhile. A seed enables one to three of these too.
 const CHANGES: &[Feature] = &[
@@ -376,6 +377,23 @@ const GRANTS: Feature = Feature {
     ],
 };
 
+const VALUES: Feature = Feature {
+    weight: 3,
+    enable: |_| {},
+    phrases: &[
+        |c| vec![c.publish(), c.on(Action::ReadBytes)],
+        |c| {
+            vec![
+                c.with(|c| Action::Enforce(c.protocol())),
+                c.publish(),
+                c.disruption(),
+                c.publish_one_of(&[Payload::Json, Payload::Null]),
+                c.publish(),
+            ]
+        },
+    ],
+};
+
 const TOPICS: Feature = Feature {
     weight: 3,
     enable: |c| c.disruptions.push(Choices::recreate),
@@ -702,7 +720,7 @@ pub(crate) fn tours() -> Vec<Plan> {
             TOPICS,
         ],
         &[SHARE_GROUPS, QUEUES, DEAD_LETTERS, GRANTS, MIRRORING],
-        &[RECORDS, REPLICAS, DRAINS],
+        &[RECORDS, REPLICAS, DRAINS, VALUES],
     ];
     let tour = |features: &[Feature]| {
         let mut c = choices(0);
