@@ -7,6 +7,7 @@
 #   dedup            What idempotency keys cost 64 publishers (ROUNDS=5, SECONDS_EACH=2)
 #   storage-scale    Startup, memory, deletion, retention, sizing and migration with much data (ARGS=checks, GIGABYTES=n)
 #   key-lookup       Whether a lookup among 5 million keys takes at most twice as long as among 50,000 (KEYS=n)
+#   validation       Whether a topic with a schema keeps half of its throughput (ROUNDS=5, SECONDS_EACH=2, BASELINE_PROGRAM=FILE)
 #   backlogs         How long a new job waits behind a million others, or beside failed ones (JOBS=n, ROUNDS=3)
 #   pages            Histories, catching up and waiting readers, as in bench-fanout (ARGS="history away waiting", ROUNDS=3)
 #   readers          What many waiting readers cost publishers (READERS=200, SECONDS_EACH=60)
@@ -27,7 +28,7 @@ pages) bench/pages/run.sh "${@:2}" ;;
 backlogs) bench/jobs/run.sh backlogs ;;
 catch-up) bench/scripts/replication.sh catch-up ;;
 soak) bench/scripts/peers.sh --no-peers --soak-minutes "${MINUTES:-30}" "${@:2}" ;;
-mirror | storage-scale | key-lookup)
+mirror | storage-scale | key-lookup | validation)
     program=$(release_program)
     PUBSUB_PROGRAM=$program PYTHONDONTWRITEBYTECODE=1 "bench/scripts/$name.py" "${@:2}"
     ;;

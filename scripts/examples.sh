@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Tests examples/orders, examples/sidecar, examples/recurring and `pubsub work --post` against real brokers.
+# Tests examples/orders, examples/sidecar, examples/recurring and `pubsub work --post` against real brokers, and
+# compares the brokers' validation with other validators.
 # `scripts/examples.sh run` instead runs the order pipeline for a person to watch.
 set -euo pipefail
 
@@ -19,8 +20,8 @@ case $mode in
 run) profile=quick built=quick build=(-p pubsub-cli) ;;
 test)
     profile=dev built=debug build=(--workspace --bins)
-    python_packages+=(cloudevents standardwebhooks confluent-kafka mypy pytest pytest-timeout pyyaml trustme)
-    javascript_packages+=(typescript@5.9.3 @types/node@18.19.130)
+    python_packages+=(cloudevents standardwebhooks confluent-kafka jsonschema mypy pytest pytest-timeout pyyaml trustme)
+    javascript_packages+=(ajv@8.21.0 typescript@5.9.3 @types/node@18.19.130)
     ;;
 *) fail "unknown argument $mode: the only one is 'run'" ;;
 esac
@@ -63,19 +64,19 @@ fi
 
 check_types() {
     MYPYPATH=$PYTHONPATH mypy --strict --cache-dir "$place/mypy" --follow-imports silent "$root"/examples/orders/*.py \
-        "$root/bench/scripts/brokers.py" "$root"/bench/{jobs,pages}/*.py &&
+        "$root"/bench/scripts/{brokers,validation}.py "$root"/bench/{jobs,pages}/*.py &&
         (cd "$work" && "$place/node_modules/.bin/tsc" --noEmit --strict --allowJs --checkJs --skipLibCheck \
             --maxNodeModuleJsDepth 5 --module nodenext --target es2022 --types node orders/*.mjs "$root/bench/jobs/load.mjs")
 }
 
 run_tests() {
-    PUBSUB_ORDERS=$work/orders PYTHONPATH=$PYTHONPATH:$root/clients/python/tests \
+    PUBSUB_ORDERS=$work/orders NODE_PATH=$place/node_modules PYTHONPATH=$PYTHONPATH:$root/clients/python/tests \
         pytest -q -p no:cacheprovider --timeout 300 --basetemp "$work/$1.tmp" "$root/tests/applications/$1.py"
 }
 
 # The tests mostly wait, so they run side by side.
 jobs=()
-for name in test_orders test_push test_recurring; do
+for name in test_orders test_push test_recurring test_schemas; do
     run_tests "$name" >"$work/$name.log" 2>&1 &
     jobs+=($!)
 done
