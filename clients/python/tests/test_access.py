@@ -214,3 +214,22 @@ def test_the_default_installation_is_sent_the_pods_token(token: Path) -> None:
 def test_an_error_explains_that_the_pods_token_was_withheld(token: Path) -> None:
     with pytest.raises(Refused, match="token of this pod was not sent, because pubsub.shop may be outside.*SERVICE.NAMESPACE.svc"):
         Guarded(token.read_text()).client("pubsub.shop:8080").producer("t").publish(1)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_token_file_may_have_a_byte_order_mark(broker, token, monkeypatch, encoding):
+    guarded, port = broker
+    token.write_text("of-the-pod\r\n", encoding=encoding)
+    monkeypatch.setenv("PUBSUB_TOKEN_FILE", str(token))
+    with Client(f"127.0.0.1:{port}") as client:
+        client.producer("t").publish(1)
+    assert set(guarded.shown) == {"Bearer of-the-pod"}
+
+
+def test_a_file_with_more_than_a_token_is_named_and_not_sent(broker, token, monkeypatch):
+    guarded, port = broker
+    token.write_text("of-the-pod\n# expires in May")
+    monkeypatch.setenv("PUBSUB_TOKEN_FILE", str(token))
+    with Client(f"127.0.0.1:{port}") as client, pytest.raises(ValueError, match="must hold only the token"):
+        client.producer("t").publish(1)
+    assert guarded.shown == []

@@ -12,6 +12,7 @@ from .consumer import AsyncConsumer, Consumer
 from .delayed import DelayedRecord
 from .errors import *  # noqa: F403
 from .errors import __all__ as _errors
+from .formats import KeyFormat, ValueFormat
 from .history import History
 from .producer import AsyncProducer, PartiallyPublished, PartlyPublished, Producer
 from .queues import DeadLetterRecord, JobDetail, OpenJob
@@ -40,6 +41,7 @@ __all__ = [
     "EndUserToken",
     "History",
     "JobDetail",
+    "KeyFormat",
     "NewRecord",
     "OpenJob",
     "PartiallyPublished",
@@ -53,6 +55,7 @@ __all__ = [
     "Snooze",
     "Stream",
     "TakenRecord",
+    "ValueFormat",
     "__version__",
     "partition_of_key",
     *_errors,

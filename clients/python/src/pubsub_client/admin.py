@@ -3,60 +3,30 @@
 from __future__ import annotations
 
 import logging
+import sys
 from datetime import datetime
-from typing import Any, AsyncIterator, Collection, Dict, Iterator, List, Mapping, Optional
+from typing import TYPE_CHECKING, Any, AsyncIterator, Collection, Dict, Iterator, List, Mapping, Optional, TypeVar
 
 import httpx
 
-from . import checks, delayed, queues
+from . import checks, delayed, queues, types
 from .delayed import DelayedRecord
-from .queues import DeadLetterRecord, JobDetail, OpenJob, Positions
+from .formats import KeyFormat, ValueFormat
+from .queues import DeadLetterRecord, JobDetail, OpenJob, OpenState, Positions
 from .selection import SELECTORS, Texts, is_selector, topic_text
 from .steps import run, run_async
 from .transport import Request, Transport, segment
 
+if sys.version_info >= (3, 11):
+    from typing import Unpack
+elif TYPE_CHECKING:
+    from typing_extensions import Unpack
+
 Json = Dict[str, Any]
+R = TypeVar("R", bound=Mapping[str, Any])
 _LOG = logging.getLogger("pubsub_client")
-_SETTINGS = (
-    "partitions",
-    "rf",
-    "replication_factor",
-    "min_isr",
-    "retention_ms",
-    "retention_bytes",
-    "retention_groups",
-    "compact",
-    "max_record_bytes",
-    "dedup_window_ms",
-    "compression",
-    "unclean_election",
-    "index_keys",
-    "partitioner",
-    "kafka_settings",
-    "owner",
-)
-#: How a group takes single records of a topic.
-_WORK_SETTINGS = (
-    "max_attempts",
-    "ack_wait_ms",
-    "dead_letter_topic",
-    "dead_letter_retention_ms",
-    "ordered",
-    "filter",
-    "from",
-    "paused",
-    "fair",
-    "max_in_flight",
-    "max_in_flight_per_key",
-    "backoff_initial_ms",
-    "backoff_multiplier",
-    "backoff_max_ms",
-    "backoff_jitter_percent",
-    "rate_limit",
-    "rate_period_ms",
-    "dead_letters",
-    "defaults_only",
-)
+#: `from` is a keyword, so its argument is `from_`.
+_QUEUE_SETTINGS = [name.rstrip("_") for name in types.QueueSettings.__annotations__]
 #: Who keeps records for less than an hour may have meant seconds: a month of them is less.
 _RETENTION_SHORT = 3_600_000
 
@@ -70,7 +40,7 @@ def _check(settings: Mapping[str, Any], known: Collection[str], where: str) -> N
         _LOG.warning("retention_ms=%s keeps records for only %s s; the unit is milliseconds", retention_ms, retention_ms / 1000)
 
 
-def _log_warnings(subject: str, response: Json) -> Json:
+def _log_warnings(subject: str, response: R) -> R:
     """Log the brokers' warnings about a change, and return the response."""
     for warning in response.get("warnings") or ():
         _LOG.warning("%s: %s", subject, warning)
@@ -79,7 +49,7 @@ def _log_warnings(subject: str, response: Json) -> Json:
 
 def _create(name: str, partitions: Optional[int], rf: Optional[int], settings: Mapping[str, Any]) -> Request:
     checks.text("name", name)
-    _check(settings, (*_SETTINGS, "owner_id"), "create_topic")
+    _check(settings, ("partitions", "rf", *types.NewTopicSettings.__annotations__), "create_topic")
     body: Json = {"name": name, **settings}
     if partitions is not None:
         body["partitions"] = partitions
@@ -100,7 +70,7 @@ def _topic(
 
 
 def _alter(name: str, settings: Mapping[str, Any]) -> Request:
-    _check(settings, _SETTINGS, "alter_topic")
+    _check(settings, types.TopicSettings.__annotations__, "alter_topic")
     return _topic("PATCH", name, body=settings)
 
 
@@ -128,7 +98,7 @@ def _alter_group(group: str, topic: Texts, settings: Mapping[str, Any]) -> Reque
     # That is no name in Python.
     settings = {"from" if name == "from_" else name: value for name, value in settings.items()}
     for name in settings:
-        checks.known(name, _WORK_SETTINGS, "alter_group")
+        checks.known(name, _QUEUE_SETTINGS, "alter_group")
     return Request("PATCH", f"/groups/{segment(group)}", body={"topic": topic, **settings}, feature=SELECTORS if is_selector(topic) else None)
 
 
@@ -143,52 +113,54 @@ class Admin:
         self._transport = transport
         self._http = http
 
-    def _call(self, request: Request) -> Json:
-        answer: Json = run(self._transport.call(request), self._http)
+    def _call(self, request: Request, _kind: type[R]) -> R:
+        answer: R = run(self._transport.call(request), self._http)
         return answer
 
     def create_topic(
-        self, name: str, *, partitions: Optional[int] = None, rf: Optional[int] = None, **settings: Any
-    ) -> Json:
+        self, name: str, *, partitions: Optional[int] = None, rf: Optional[int] = None, **settings: Unpack[types.NewTopicSettings]
+    ) -> types.TopicCreated:
         """Create a topic and wait until its replicas are in sync; one with the same settings may be there (`created`).
 
         `ready` in the answer is false if they were not in time, as while a broker is down: the topic is there all the same.
-        Further settings are `min_isr`, `retention_ms`, `retention_bytes`, `compact`, `index_keys`, `max_record_bytes`, `dedup_window_ms`,
-        `unclean_election`, `partitioner`, `kafka_settings`, `owner`, and `retention_groups` (a list of groups: a record is deleted once
-        all of them have finished it, instead of by age). Raises TopicExists for other settings.
+        `types.TopicOptions` lists the further settings. Raises TopicExists if the topic exists with other settings.
         """
-        return self._call(_create(name, partitions, rf, settings))
+        return self._call(_create(name, partitions, rf, settings), types.TopicCreated)
 
-    def topics(self, *, internal: bool = False) -> List[Json]:
+    def topics(self, *, internal: bool = False) -> List[types.TopicDescription]:
         """Return all topics in order of name."""
-        topics: List[Json] = self._call(_topics(internal))["topics"]
+        topics: List[types.TopicDescription] = self._call(_topics(internal), Json)["topics"]
         return topics
 
-    def topic(self, name: str) -> Json:
+    def topic(self, name: str) -> types.TopicDescription:
         """Describe one topic."""
-        return self._call(_topic("GET", name))
+        return self._call(_topic("GET", name), types.TopicDescription)
 
-    def alter_topic(self, name: str, **settings: Any) -> Json:
+    def alter_topic(self, name: str, **settings: Unpack[types.TopicSettings]) -> types.TopicDescription:
         """Change settings of a topic (`partitions`, `replication_factor` and those of `create_topic`)."""
-        return _log_warnings(f"topic {name}", self._call(_alter(name, settings)))
+        return _log_warnings(f"topic {name}", self._call(_alter(name, settings), types.TopicDescription))
 
-    def delete_topic(self, name: str, *, if_empty: bool = False) -> Json:
+    def delete_topic(self, name: str, *, if_empty: bool = False) -> types.TopicDeleted:
         """Delete a topic and its records; with `if_empty` only one without records (TopicNotEmpty otherwise)."""
-        return self._call(_delete(name, if_empty))
+        return self._call(_delete(name, if_empty), types.TopicDeleted)
 
     @checks.named_options
     def purge_topic(
         self, name: str, *, partition: Optional[int] = None, before_offset: Optional[int] = None, before: Optional[datetime] = None
-    ) -> Json:
+    ) -> types.Purged:
         """Delete a topic's records, or those before an offset or a time, and keep its settings and groups.
 
         `before_offset` needs `partition` if the topic has several. The response has the new `log_start` of each partition.
         """
-        return self._call(_purge(name, partition, before_offset, before))
+        return self._call(_purge(name, partition, before_offset, before), types.Purged)
 
-    def delayed(self, topic: str) -> Iterator[DelayedRecord]:
+    @checks.named_options
+    def delayed(
+        self, topic: str, *, value_format: Optional[ValueFormat] = None, key_format: Optional[KeyFormat] = None
+    ) -> Iterator[DelayedRecord]:
         """Iterate over the delayed records that are not due yet, soonest first."""
-        return delayed.listing(topic).iterate(self._transport, self._http)
+        transport = self._transport.with_formats(value_format, key_format)
+        return delayed.listing(topic).iterate(transport, self._http)
 
     def count_delayed(self, topic: str) -> int:
         """Return the number of delayed records that are not due yet."""
@@ -202,28 +174,28 @@ class Admin:
         """Cancel all delayed records of a topic, and return their number."""
         return run(delayed.cancel_all(self._transport, topic), self._http)
 
-    def replicas(self, topic: str) -> Json:
+    def replicas(self, topic: str) -> types.TopicReplicas:
         """Return who holds a topic."""
-        return self._call(Request("GET", f"/replicas/{segment(topic)}"))
+        return self._call(Request("GET", f"/replicas/{segment(topic)}"), types.TopicReplicas)
 
-    def brokers(self) -> List[Json]:
+    def brokers(self) -> List[types.BrokerDescription]:
         """Return the registered brokers."""
-        brokers: List[Json] = self._call(Request("GET", "/admin/brokers"))["brokers"]
+        brokers: List[types.BrokerDescription] = self._call(Request("GET", "/admin/brokers"), Json)["brokers"]
         return brokers
 
-    def controller(self) -> Json:
+    def controller(self) -> types.ControllerDescription:
         """Return who controls the cluster, as the answering broker sees it."""
-        return self._call(Request("GET", "/admin/leader"))
+        return self._call(Request("GET", "/admin/leader"), types.ControllerDescription)
 
     def groups(self) -> List[str]:
         """Return the names of the consumer groups."""
-        return [str(group["group_id"]) for group in self._call(Request("GET", "/groups"))["groups"]]
+        return [str(group["group_id"]) for group in self._call(Request("GET", "/groups"), Json)["groups"]]
 
-    def group(self, group: str) -> Json:
+    def group(self, group: str) -> types.GroupDetail:
         """Describe one group: members, positions, lag."""
-        return self._call(_group("GET", group))
+        return self._call(_group("GET", group), types.GroupDetail)
 
-    def alter_group(self, group: str, topic: Texts, **settings: Any) -> Json:
+    def alter_group(self, group: str, topic: Texts, **settings: Unpack[types.QueueSettings]) -> types.GroupWork:
         """Change how the workers of a group take single records of a topic; neither needs workers yet. What is not named stays.
 
         Settings are `max_attempts` (10), `ack_wait_ms` (30000), `dead_letter_topic` (`<topic>.dead`), `ordered` (one record of a key at a
@@ -239,30 +211,41 @@ class Admin:
 
         The brokers' `warnings` about the change are logged, and are also in the result.
         """
-        return _log_warnings(f"group {group}, topic {topic}", self._call(_alter_group(group, topic, settings)))
+        return _log_warnings(f"group {group}, topic {topic}", self._call(_alter_group(group, topic, settings), types.GroupWork))
 
-    def pause_group(self, group: str, topic: Texts) -> Json:
+    def pause_group(self, group: str, topic: Texts) -> types.GroupWork:
         """Stop giving the group's workers records of a topic. Running jobs can still finish."""
         return self.alter_group(group, topic, paused=True)
 
-    def resume_group(self, group: str, topic: Texts) -> Json:
+    def resume_group(self, group: str, topic: Texts) -> types.GroupWork:
         """Undo `pause_group`."""
         return self.alter_group(group, topic, paused=False)
 
-    def lag(self, group: str, topic: str) -> Json:
+    def lag(self, group: str, topic: str) -> types.LagTotal:
         """Return `lag` (the group's unfinished records of a topic), `paused`, and `backlog` (the lag, but 0 while paused)."""
-        return self._call(queues.lag(group, topic))
+        return self._call(queues.lag(group, topic), types.LagTotal)
 
     @checks.named_options
-    def jobs(self, group: str, topic: str, *, state: Optional[str] = None) -> Iterator[OpenJob]:
+    def jobs(self, group: str, topic: str, *, state: Optional[OpenState] = None) -> Iterator[OpenJob]:
         """Iterate over the group's open jobs, or over those in one `state`: `in_flight`, `waiting` or `dead_lettering`."""
         return queues.jobs(group, topic, state).iterate(self._transport, self._http)
 
-    def job(self, group: str, topic: str, partition: int, offset: int) -> JobDetail:
+    @checks.named_options
+    def job(
+        self,
+        group: str,
+        topic: str,
+        partition: int,
+        offset: int,
+        *,
+        value_format: Optional[ValueFormat] = None,
+        key_format: Optional[KeyFormat] = None,
+    ) -> JobDetail:
         """Return one job's state in the group, and its record. An offset that no record has yet is refused (`OFFSET_OUT_OF_RANGE`)."""
-        return run(queues.job(self._transport, group, topic, partition, offset), self._http)
+        transport = self._transport.with_formats(value_format, key_format)
+        return run(queues.job(transport, group, topic, partition, offset), self._http)
 
-    def cancel_jobs(self, group: str, topic: str, jobs: Positions) -> Json:
+    def cancel_jobs(self, group: str, topic: str, jobs: Positions) -> types.JobsCancelled:
         """Finish jobs for this group without processing or dead-lettering them.
 
         In the result, `cancelled` counts those that were not finished yet, and `in_flight` those of them whose handler keeps running.
@@ -275,15 +258,25 @@ class Admin:
         return run(queues.retry(self._transport, group, topic, jobs), self._http)
 
     @checks.named_options
-    def dead_letters(self, group: str, topic: str, *, include_redriven: bool = False, reason: Optional[str] = None) -> Iterator[DeadLetterRecord]:
+    def dead_letters(
+        self,
+        group: str,
+        topic: str,
+        *,
+        include_redriven: bool = False,
+        reason: Optional[str] = None,
+        value_format: Optional[ValueFormat] = None,
+        key_format: Optional[KeyFormat] = None,
+    ) -> Iterator[DeadLetterRecord]:
         """Iterate over the group's dead letters. `topic` is the queue's topic, not the dead-letter topic.
 
         Those that are redriven, discarded or processed are listed only with `include_redriven`.
         With `reason`, only those are listed whose reason contains that text.
         """
-        return queues.dead_letters(group, topic, include_redriven, reason).iterate(self._transport, self._http)
+        transport = self._transport.with_formats(value_format, key_format)
+        return queues.dead_letters(group, topic, include_redriven, reason).iterate(transport, self._http)
 
-    def redrive(self, group: str, topic: str, dead_letters: Optional[Positions] = None) -> Json:
+    def redrive(self, group: str, topic: str, dead_letters: Optional[Positions] = None) -> types.Redriven:
         """Return all dead letters, or the given ones, to the group. The result has `redriven`, `already_redriven` and `skipped`.
 
         Discarded and processed dead letters are redriven only if they are given. If any were left out, `discarded` and `processed` count them.
@@ -291,16 +284,16 @@ class Admin:
         """
         return run(queues.redrive(self._transport, group, topic, dead_letters), self._http)
 
-    def discard_dead_letters(self, group: str, topic: str, dead_letters: Positions) -> Json:
+    def discard_dead_letters(self, group: str, topic: str, dead_letters: Positions) -> types.Discarded:
         """Leave the given dead letters out of the group's listings and redrives. Repeating the call is safe.
 
         The result has `discarded`, `already_discarded`, `already_redriven` and `skipped`.
         """
         return run(queues.discard(self._transport, group, topic, dead_letters), self._http)
 
-    def delete_group(self, group: str) -> Json:
+    def delete_group(self, group: str) -> types.GroupDeleted:
         """Delete a group without members, and its positions."""
-        return self._call(_group("DELETE", group))
+        return self._call(_group("DELETE", group), types.GroupDeleted)
 
 
 class AsyncAdmin:
@@ -310,43 +303,47 @@ class AsyncAdmin:
         self._transport = transport
         self._http = http
 
-    async def _call(self, request: Request) -> Json:
-        answer: Json = await run_async(self._transport.call(request), self._http)
+    async def _call(self, request: Request, _kind: type[R]) -> R:
+        answer: R = await run_async(self._transport.call(request), self._http)
         return answer
 
     async def create_topic(
-        self, name: str, *, partitions: Optional[int] = None, rf: Optional[int] = None, **settings: Any
-    ) -> Json:
+        self, name: str, *, partitions: Optional[int] = None, rf: Optional[int] = None, **settings: Unpack[types.NewTopicSettings]
+    ) -> types.TopicCreated:
         """As `Admin.create_topic`."""
-        return await self._call(_create(name, partitions, rf, settings))
+        return await self._call(_create(name, partitions, rf, settings), types.TopicCreated)
 
-    async def topics(self, *, internal: bool = False) -> List[Json]:
+    async def topics(self, *, internal: bool = False) -> List[types.TopicDescription]:
         """As `Admin.topics`."""
-        topics: List[Json] = (await self._call(_topics(internal)))["topics"]
+        topics: List[types.TopicDescription] = (await self._call(_topics(internal), Json))["topics"]
         return topics
 
-    async def topic(self, name: str) -> Json:
+    async def topic(self, name: str) -> types.TopicDescription:
         """As `Admin.topic`."""
-        return await self._call(_topic("GET", name))
+        return await self._call(_topic("GET", name), types.TopicDescription)
 
-    async def alter_topic(self, name: str, **settings: Any) -> Json:
+    async def alter_topic(self, name: str, **settings: Unpack[types.TopicSettings]) -> types.TopicDescription:
         """As `Admin.alter_topic`."""
-        return _log_warnings(f"topic {name}", await self._call(_alter(name, settings)))
+        return _log_warnings(f"topic {name}", await self._call(_alter(name, settings), types.TopicDescription))
 
-    async def delete_topic(self, name: str, *, if_empty: bool = False) -> Json:
+    async def delete_topic(self, name: str, *, if_empty: bool = False) -> types.TopicDeleted:
         """As `Admin.delete_topic`."""
-        return await self._call(_delete(name, if_empty))
+        return await self._call(_delete(name, if_empty), types.TopicDeleted)
 
     @checks.named_options
     async def purge_topic(
         self, name: str, *, partition: Optional[int] = None, before_offset: Optional[int] = None, before: Optional[datetime] = None
-    ) -> Json:
+    ) -> types.Purged:
         """As `Admin.purge_topic`."""
-        return await self._call(_purge(name, partition, before_offset, before))
+        return await self._call(_purge(name, partition, before_offset, before), types.Purged)
 
-    def delayed(self, topic: str) -> AsyncIterator[DelayedRecord]:
+    @checks.named_options
+    def delayed(
+        self, topic: str, *, value_format: Optional[ValueFormat] = None, key_format: Optional[KeyFormat] = None
+    ) -> AsyncIterator[DelayedRecord]:
         """As `Admin.delayed`; use `async for`."""
-        return delayed.listing(topic).iterate_async(self._transport, self._http)
+        transport = self._transport.with_formats(value_format, key_format)
+        return delayed.listing(topic).iterate_async(transport, self._http)
 
     async def count_delayed(self, topic: str) -> int:
         """As `Admin.count_delayed`."""
@@ -360,53 +357,64 @@ class AsyncAdmin:
         """As `Admin.cancel_all_delayed`."""
         return await run_async(delayed.cancel_all(self._transport, topic), self._http)
 
-    async def replicas(self, topic: str) -> Json:
+    async def replicas(self, topic: str) -> types.TopicReplicas:
         """As `Admin.replicas`."""
-        return await self._call(Request("GET", f"/replicas/{segment(topic)}"))
+        return await self._call(Request("GET", f"/replicas/{segment(topic)}"), types.TopicReplicas)
 
-    async def brokers(self) -> List[Json]:
+    async def brokers(self) -> List[types.BrokerDescription]:
         """As `Admin.brokers`."""
-        brokers: List[Json] = (await self._call(Request("GET", "/admin/brokers")))["brokers"]
+        brokers: List[types.BrokerDescription] = (await self._call(Request("GET", "/admin/brokers"), Json))["brokers"]
         return brokers
 
-    async def controller(self) -> Json:
+    async def controller(self) -> types.ControllerDescription:
         """As `Admin.controller`."""
-        return await self._call(Request("GET", "/admin/leader"))
+        return await self._call(Request("GET", "/admin/leader"), types.ControllerDescription)
 
     async def groups(self) -> List[str]:
         """As `Admin.groups`."""
-        return [str(group["group_id"]) for group in (await self._call(Request("GET", "/groups")))["groups"]]
+        return [str(group["group_id"]) for group in (await self._call(Request("GET", "/groups"), Json))["groups"]]
 
-    async def group(self, group: str) -> Json:
+    async def group(self, group: str) -> types.GroupDetail:
         """As `Admin.group`."""
-        return await self._call(_group("GET", group))
+        return await self._call(_group("GET", group), types.GroupDetail)
 
-    async def alter_group(self, group: str, topic: Texts, **settings: Any) -> Json:
+    async def alter_group(self, group: str, topic: Texts, **settings: Unpack[types.QueueSettings]) -> types.GroupWork:
         """As `Admin.alter_group`."""
-        return _log_warnings(f"group {group}, topic {topic}", await self._call(_alter_group(group, topic, settings)))
+        return _log_warnings(f"group {group}, topic {topic}", await self._call(_alter_group(group, topic, settings), types.GroupWork))
 
-    async def pause_group(self, group: str, topic: Texts) -> Json:
+    async def pause_group(self, group: str, topic: Texts) -> types.GroupWork:
         """As `Admin.pause_group`."""
         return await self.alter_group(group, topic, paused=True)
 
-    async def resume_group(self, group: str, topic: Texts) -> Json:
+    async def resume_group(self, group: str, topic: Texts) -> types.GroupWork:
         """As `Admin.resume_group`."""
         return await self.alter_group(group, topic, paused=False)
 
-    async def lag(self, group: str, topic: str) -> Json:
+    async def lag(self, group: str, topic: str) -> types.LagTotal:
         """As `Admin.lag`."""
-        return await self._call(queues.lag(group, topic))
+        return await self._call(queues.lag(group, topic), types.LagTotal)
 
     @checks.named_options
-    def jobs(self, group: str, topic: str, *, state: Optional[str] = None) -> AsyncIterator[OpenJob]:
+    def jobs(self, group: str, topic: str, *, state: Optional[OpenState] = None) -> AsyncIterator[OpenJob]:
         """As `Admin.jobs`; use `async for`."""
         return queues.jobs(group, topic, state).iterate_async(self._transport, self._http)
 
-    async def job(self, group: str, topic: str, partition: int, offset: int) -> JobDetail:
+    @checks.named_options
+    async def job(
+        self,
+        group: str,
+        topic: str,
+        partition: int,
+        offset: int,
+        *,
+        value_format: Optional[ValueFormat] = None,
+        key_format: Optional[KeyFormat] = None,
+    ) -> JobDetail:
         """As `Admin.job`."""
-        return await run_async(queues.job(self._transport, group, topic, partition, offset), self._http)
+        transport = self._transport.with_formats(value_format, key_format)
+        return await run_async(queues.job(transport, group, topic, partition, offset), self._http)
 
-    async def cancel_jobs(self, group: str, topic: str, jobs: Positions) -> Json:
+    async def cancel_jobs(self, group: str, topic: str, jobs: Positions) -> types.JobsCancelled:
         """As `Admin.cancel_jobs`."""
         return await run_async(queues.cancel(self._transport, group, topic, jobs), self._http)
 
@@ -415,18 +423,28 @@ class AsyncAdmin:
         return await run_async(queues.retry(self._transport, group, topic, jobs), self._http)
 
     @checks.named_options
-    def dead_letters(self, group: str, topic: str, *, include_redriven: bool = False, reason: Optional[str] = None) -> AsyncIterator[DeadLetterRecord]:
+    def dead_letters(
+        self,
+        group: str,
+        topic: str,
+        *,
+        include_redriven: bool = False,
+        reason: Optional[str] = None,
+        value_format: Optional[ValueFormat] = None,
+        key_format: Optional[KeyFormat] = None,
+    ) -> AsyncIterator[DeadLetterRecord]:
         """As `Admin.dead_letters`; use `async for`."""
-        return queues.dead_letters(group, topic, include_redriven, reason).iterate_async(self._transport, self._http)
+        transport = self._transport.with_formats(value_format, key_format)
+        return queues.dead_letters(group, topic, include_redriven, reason).iterate_async(transport, self._http)
 
-    async def redrive(self, group: str, topic: str, dead_letters: Optional[Positions] = None) -> Json:
+    async def redrive(self, group: str, topic: str, dead_letters: Optional[Positions] = None) -> types.Redriven:
         """As `Admin.redrive`."""
         return await run_async(queues.redrive(self._transport, group, topic, dead_letters), self._http)
 
-    async def discard_dead_letters(self, group: str, topic: str, dead_letters: Positions) -> Json:
+    async def discard_dead_letters(self, group: str, topic: str, dead_letters: Positions) -> types.Discarded:
         """As `Admin.discard_dead_letters`."""
         return await run_async(queues.discard(self._transport, group, topic, dead_letters), self._http)
 
-    async def delete_group(self, group: str) -> Json:
+    async def delete_group(self, group: str) -> types.GroupDeleted:
         """As `Admin.delete_group`."""
-        return await self._call(_group("DELETE", group))
+        return await self._call(_group("DELETE", group), types.GroupDeleted)

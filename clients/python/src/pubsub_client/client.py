@@ -13,9 +13,10 @@ from .admin import Admin, AsyncAdmin
 from .brokers import BrokerBook, broker_list
 from .connections import AsyncConnections, Connections
 from .consumer import AsyncConsumer, Consumer, consumer_core
+from .formats import KeyFormat, ValueFormat
 from .history import History, read_history
-from .options import ConsumerSettings, OnGap, Start, Stop, StreamSettings, WorkSettings
-from .producer import AsyncProducer, Producer, ProducerCore, ProducerSettings
+from .options import Commit, ConsumerSettings, OnGap, Start, Stop, StreamSettings, WorkSettings
+from .producer import Acks, AsyncProducer, Producer, ProducerCore, ProducerSettings
 from .records import Record, TakenRecord
 from .selection import Texts, filter_query
 from .steps import run, run_async
@@ -45,6 +46,8 @@ class Client:
 
     Consumers, streams and workers accept a selector as `topic`: a list of names and patterns such as `orders.*`, or the same items
     separated by commas.
+
+    Every call that returns records accepts `value_format` and `key_format`, which replace the topic's. `"bytes"` returns exact bytes.
     """
 
     @checks.named_options
@@ -76,7 +79,7 @@ class Client:
         self,
         topic: str,
         *,
-        acks: str = "all",
+        acks: Acks = "all",
         partition: Optional[int] = None,
         commit_timeout: float = 5.0,
         idempotent: bool = True,
@@ -104,13 +107,16 @@ class Client:
         key: Optional[Texts] = None,
         key_prefix: Optional[Texts] = None,
         filter: Optional[Texts] = None,
+        value_format: Optional[ValueFormat] = None,
+        key_format: Optional[KeyFormat] = None,
     ) -> Consumer:
         """Return a consumer of a topic or a selector; `ConsumerSettings` explains the settings. It joins its group with the first poll."""
         matching = filter_query(key, key_prefix, filter)
         settings = ConsumerSettings(
             group, consumer, start, auto_commit, max_records, wait, standby, prefer_replica, work_timeout, matching
         )
-        return Consumer(consumer_core(self._transport.fork(), topic, settings), self._http)
+        transport = self._transport.with_formats(value_format, key_format)
+        return Consumer(consumer_core(transport.fork(), topic, settings), self._http)
 
     @checks.named_options
     def stream(
@@ -120,17 +126,20 @@ class Client:
         group: Optional[str] = None,
         consumer: Optional[str] = None,
         start: Start = None,
-        commit: str = "auto",
+        commit: Commit = "auto",
         last_event_id: Optional[str] = None,
         key: Optional[Texts] = None,
         key_prefix: Optional[Texts] = None,
         filter: Optional[Texts] = None,
         last: Optional[int] = None,
         on_gap: Optional[OnGap] = None,
+        value_format: Optional[ValueFormat] = None,
+        key_format: Optional[KeyFormat] = None,
     ) -> Stream:
         """Return a stream of server-sent events; `StreamSettings` explains the settings. It opens with the first record."""
         settings = StreamSettings(group, consumer, start, commit, last_event_id, filter_query(key, key_prefix, filter), last, on_gap)
-        return Stream(self._transport.fork(), self._http, topic, settings)
+        transport = self._transport.with_formats(value_format, key_format)
+        return Stream(transport.fork(), self._http, topic, settings)
 
     @checks.named_options
     def work(
@@ -146,6 +155,8 @@ class Client:
         grace_period: Optional[float] = None,
         work_timeout: Optional[float] = None,
         priority: bool = False,
+        value_format: Optional[ValueFormat] = None,
+        key_format: Optional[KeyFormat] = None,
     ) -> None:
         """Call a handler for each record of a topic, which the group's workers share; `WorkSettings` explains the settings.
 
@@ -155,7 +166,8 @@ class Client:
         get `grace_period` to finish.
         """
         settings = WorkSettings(workers, work_max, wait, stop, grace_period, work_timeout, priority)
-        work(WorkerCore(self._transport.fork(), topic, group, handler, settings), self._http)
+        transport = self._transport.with_formats(value_format, key_format)
+        work(WorkerCore(transport.fork(), topic, group, handler, settings), self._http)
 
     @checks.named_options
     def take(
@@ -167,13 +179,16 @@ class Client:
         wait: float = 15.0,
         priority: bool = False,
         ack_wait: Optional[float] = None,
+        value_format: Optional[ValueFormat] = None,
+        key_format: Optional[KeyFormat] = None,
     ) -> list[TakenRecord]:
         """Wait for records that no other worker of the group has; there are none at the end of the wait.
 
         They are the caller's until it says what became of them with `ack`, or for `ack_wait` seconds: by default the queue's
         visibility timeout. `work` does all that.
         """
-        steps = Work(self._transport, topic, group, priority=priority).take(max_records, wait, ack_wait=ack_wait)
+        transport = self._transport.with_formats(value_format, key_format)
+        steps = Work(transport, topic, group, priority=priority).take(max_records, wait, ack_wait=ack_wait)
         return run(receiving(self._transport, group, steps), self._http)
 
     @checks.named_options
@@ -203,9 +218,13 @@ class Client:
         said = Verdict(records, reason, delay, snooze_delay, ack_wait)
         run(Work(self._transport, topic, group).ack(said), self._http)
 
-    def get(self, topic: str, key: Union[str, bytes]) -> Optional[Record]:
+    @checks.named_options
+    def get(
+        self, topic: str, key: Union[str, bytes], *, value_format: Optional[ValueFormat] = None, key_format: Optional[KeyFormat] = None
+    ) -> Optional[Record]:
         """Return the newest record of a key in a compacted topic, or None if the key is missing or was deleted."""
-        return run(lookup.get(self._transport, topic, key), self._http)
+        transport = self._transport.with_formats(value_format, key_format)
+        return run(lookup.get(transport, topic, key), self._http)
 
     @checks.named_options
     def history(
@@ -217,9 +236,12 @@ class Client:
         key: Optional[Texts] = None,
         key_prefix: Optional[Texts] = None,
         filter: Optional[Texts] = None,
+        value_format: Optional[ValueFormat] = None,
+        key_format: Optional[KeyFormat] = None,
     ) -> History:
         """Return the last records that match a filter. It is fast for whole keys in a topic with `index_keys`."""
-        return run(read_history(self._transport, topic, last, before, filter_query(key, key_prefix, filter)), self._http)
+        transport = self._transport.with_formats(value_format, key_format)
+        return run(read_history(transport, topic, last, before, filter_query(key, key_prefix, filter)), self._http)
 
     @checks.named_options
     def end_user_token(
@@ -278,7 +300,7 @@ class AsyncClient:
         self,
         topic: str,
         *,
-        acks: str = "all",
+        acks: Acks = "all",
         partition: Optional[int] = None,
         commit_timeout: float = 5.0,
         idempotent: bool = True,
@@ -306,13 +328,16 @@ class AsyncClient:
         key: Optional[Texts] = None,
         key_prefix: Optional[Texts] = None,
         filter: Optional[Texts] = None,
+        value_format: Optional[ValueFormat] = None,
+        key_format: Optional[KeyFormat] = None,
     ) -> AsyncConsumer:
         """As `Client.consumer`."""
         matching = filter_query(key, key_prefix, filter)
         settings = ConsumerSettings(
             group, consumer, start, auto_commit, max_records, wait, standby, prefer_replica, work_timeout, matching
         )
-        return AsyncConsumer(consumer_core(self._transport.fork(), topic, settings), self._http)
+        transport = self._transport.with_formats(value_format, key_format)
+        return AsyncConsumer(consumer_core(transport.fork(), topic, settings), self._http)
 
     @checks.named_options
     def stream(
@@ -322,17 +347,20 @@ class AsyncClient:
         group: Optional[str] = None,
         consumer: Optional[str] = None,
         start: Start = None,
-        commit: str = "auto",
+        commit: Commit = "auto",
         last_event_id: Optional[str] = None,
         key: Optional[Texts] = None,
         key_prefix: Optional[Texts] = None,
         filter: Optional[Texts] = None,
         last: Optional[int] = None,
         on_gap: Optional[OnGap] = None,
+        value_format: Optional[ValueFormat] = None,
+        key_format: Optional[KeyFormat] = None,
     ) -> AsyncStream:
         """As `Client.stream`."""
         settings = StreamSettings(group, consumer, start, commit, last_event_id, filter_query(key, key_prefix, filter), last, on_gap)
-        return AsyncStream(self._transport.fork(), self._http, topic, settings)
+        transport = self._transport.with_formats(value_format, key_format)
+        return AsyncStream(transport.fork(), self._http, topic, settings)
 
     @checks.named_options
     async def work(
@@ -348,10 +376,13 @@ class AsyncClient:
         grace_period: Optional[float] = None,
         work_timeout: Optional[float] = None,
         priority: bool = False,
+        value_format: Optional[ValueFormat] = None,
+        key_format: Optional[KeyFormat] = None,
     ) -> None:
         """As `Client.work`. Cancelling its task stops the worker; cancelling it again ends the grace period, which cancels handlers."""
         settings = WorkSettings(workers, work_max, wait, stop, grace_period, work_timeout, priority)
-        await work_async(WorkerCore(self._transport.fork(), topic, group, handler, settings), self._http)
+        transport = self._transport.with_formats(value_format, key_format)
+        await work_async(WorkerCore(transport.fork(), topic, group, handler, settings), self._http)
 
     @checks.named_options
     async def take(
@@ -363,9 +394,12 @@ class AsyncClient:
         wait: float = 15.0,
         priority: bool = False,
         ack_wait: Optional[float] = None,
+        value_format: Optional[ValueFormat] = None,
+        key_format: Optional[KeyFormat] = None,
     ) -> list[TakenRecord]:
         """As `Client.take`."""
-        steps = Work(self._transport, topic, group, priority=priority).take(max_records, wait, ack_wait=ack_wait)
+        transport = self._transport.with_formats(value_format, key_format)
+        steps = Work(transport, topic, group, priority=priority).take(max_records, wait, ack_wait=ack_wait)
         return await run_async(receiving(self._transport, group, steps), self._http)
 
     @checks.named_options
@@ -392,9 +426,13 @@ class AsyncClient:
         said = Verdict(records, reason, delay, snooze_delay, ack_wait)
         await run_async(Work(self._transport, topic, group).ack(said), self._http)
 
-    async def get(self, topic: str, key: Union[str, bytes]) -> Optional[Record]:
+    @checks.named_options
+    async def get(
+        self, topic: str, key: Union[str, bytes], *, value_format: Optional[ValueFormat] = None, key_format: Optional[KeyFormat] = None
+    ) -> Optional[Record]:
         """As `Client.get`."""
-        return await run_async(lookup.get(self._transport, topic, key), self._http)
+        transport = self._transport.with_formats(value_format, key_format)
+        return await run_async(lookup.get(transport, topic, key), self._http)
 
     @checks.named_options
     async def history(
@@ -406,9 +444,12 @@ class AsyncClient:
         key: Optional[Texts] = None,
         key_prefix: Optional[Texts] = None,
         filter: Optional[Texts] = None,
+        value_format: Optional[ValueFormat] = None,
+        key_format: Optional[KeyFormat] = None,
     ) -> History:
         """As `Client.history`."""
-        return await run_async(read_history(self._transport, topic, last, before, filter_query(key, key_prefix, filter)), self._http)
+        transport = self._transport.with_formats(value_format, key_format)
+        return await run_async(read_history(transport, topic, last, before, filter_query(key, key_prefix, filter)), self._http)
 
     @checks.named_options
     async def end_user_token(

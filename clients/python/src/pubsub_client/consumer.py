@@ -268,7 +268,8 @@ class ConsumerCore:
             **self.settings.filter,
             **self._member.fields(self._session.epoch),
         }
-        return Request("GET", "/poll", query, patience=wait + _ANSWER_SLACK, feature=FILTERS if self.settings.filter else None)
+        request = Request("GET", "/poll", query, patience=wait + _ANSWER_SLACK, feature=FILTERS if self.settings.filter else None)
+        return self.transport.formatted(request)
 
     def _take(self, reply: Reply) -> bool:
         """Take an answer in; return whether it holds records."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import os
 import re
 import time
@@ -17,6 +18,7 @@ POD_TOKEN_FILE = "/var/run/secrets/kubernetes.io/serviceaccount/token"
 _RESOLV_CONF = "/etc/resolv.conf"
 #: How many seconds a file's text is used: Kubernetes renews it long before the token ends.
 _KEPT = 10.0
+_BYTE_ORDER_MARK = "\ufeff"
 
 
 def in_cluster(host: str) -> bool:
@@ -43,11 +45,22 @@ def _cluster_domain(resolv_conf: str) -> str:
     return found[1].rstrip(".").lower() if found else "cluster.local"
 
 
+def _read_token(path: str) -> str:
+    """Return the token in a file. Editors on Windows add a byte-order mark, and PowerShell writes UTF-16."""
+    with open(path, "rb") as file:
+        saved = file.read()
+    encoding = "utf-16" if saved.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
+    token = saved.decode(encoding, "replace").strip()
+    if not re.fullmatch("[ -~]*", token):
+        raise ValueError(f"{path} must hold only the token, on one line")
+    return token
+
+
 class Bearer:
     """The header that lets requests in."""
 
     def __init__(self, token: Optional[str]) -> None:
-        self._token = (token or os.environ.get("PUBSUB_TOKEN", "")).strip()
+        self._token = (token or os.environ.get("PUBSUB_TOKEN", "")).lstrip(_BYTE_ORDER_MARK).strip()
         if not self._token.isascii():
             raise ValueError("the token contains invalid characters: copy it again from its source")
         self._file = os.environ.get("PUBSUB_TOKEN_FILE") or TOKEN_FILE
@@ -79,9 +92,8 @@ class Bearer:
         now = time.monotonic()
         if path not in self._read or now - self._read[path][0] > _KEPT:
             try:
-                with open(path, encoding="ascii") as file:
-                    self._read[path] = (now, file.read().strip())
-            except (OSError, UnicodeDecodeError):
+                self._read[path] = (now, _read_token(path))
+            except OSError:
                 # A broker that asks says what is missing.
                 self._read[path] = (now, "")
         return self._read[path][1]

@@ -36,7 +36,7 @@ def read_history(transport: Transport, topic: str, last: int, before: str | None
     last_event_id = None
     while True:
         query = {**terms, "last": min(last - len(records), _REQUEST_MAX), "before": before}
-        page = yield from transport.call(Request("GET", f"/topics/{segment(topic)}/records", query))
+        page = yield from transport.call(transport.formatted(Request("GET", f"/topics/{segment(topic)}/records", query)))
         records[:0] = (Record.of(topic, wire) for wire in page["records"])
         before = page.get("before")
         last_event_id = last_event_id or page.get("last_event_id")

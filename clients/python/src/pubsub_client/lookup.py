@@ -20,7 +20,7 @@ def get(transport: Transport, topic: str, key: str | bytes) -> Steps[Record | No
     encoded = base64.urlsafe_b64encode(key.encode() if isinstance(key, str) else key).decode().rstrip("=")
     request = Request("GET", f"/topics/{segment(topic)}/keys/{encoded}", {"key_encoding": "base64"})
     try:
-        return Record.of(topic, (yield from transport.call(request)))
+        return Record.of(topic, (yield from transport.call(transport.formatted(request))))
     except Refused as error:
         if error.code != "KEY_NOT_FOUND":
             raise

@@ -5,11 +5,12 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, Callable, Mapping, Optional, Protocol, Union
+from typing import Any, Callable, Literal, Mapping, Optional, Protocol, Union
 
 from . import checks
 
 Start = Union[str, int, datetime, None]
+Commit = Literal["auto", "manual"]
 OnGap = Callable[[Mapping[str, Any]], object]
 #: Longest wait for a record that brokers take, in seconds.
 WAIT_MAX = 55
@@ -91,7 +92,7 @@ class StreamSettings:
     #: As of a consumer; None is `committed`.
     start: Start = None
     #: `auto`: a record is finished, and committed soon, once the next one is requested. `manual`: the reader calls `commit`.
-    commit: str = "auto"
+    commit: Commit = "auto"
     #: Goes on behind this event of an earlier stream.
     last_event_id: Optional[str] = None
     #: The options `key`, `key_prefix` and `filter`. A record needs one of the keys or prefixes, and must meet all conditions.

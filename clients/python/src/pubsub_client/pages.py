@@ -45,5 +45,6 @@ class Listing(Generic[T]):
                 return
 
     def _page(self, transport: Transport, after: str | None) -> Steps[tuple[list[T], str | None]]:
-        page = yield from transport.call(Request("GET", self.path, {**self.query, "limit": PAGE_MAX, "after": after}))
+        request = Request("GET", self.path, {**self.query, "limit": PAGE_MAX, "after": after})
+        page = yield from transport.call(transport.formatted(request))
         return self.read(page), page.get("next")

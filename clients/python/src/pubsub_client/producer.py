@@ -9,7 +9,7 @@ import time
 import uuid
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from typing import Any, Iterable, Mapping, Optional, Sequence, Union
+from typing import Any, Iterable, Literal, Mapping, Optional, Sequence, Union
 
 import httpx
 
@@ -31,6 +31,7 @@ from .steps import Steps, Turn, run, run_async, runtime
 from .tracing import spans_of
 from .transport import Reply, Request, Transport, segment
 
+Acks = Literal["all", "leader", "none"]
 _LOG = logging.getLogger("pubsub_client")
 #: How much longer than the broker's own limit an answer is waited for, in seconds.
 _ANSWER_SLACK = 2.0
@@ -68,7 +69,7 @@ class ProducerSettings:
     """How records are published; times are in seconds."""
 
     #: What a broker waits for: `all` replicas in sync, the `leader`, or `none`.
-    acks: str = "all"
+    acks: Acks = "all"
     #: The partition; without one it is chosen by key, or in turn.
     partition: Optional[int] = None
     #: How long the leader waits for its followers before it says that the outcome is not known.
@@ -151,7 +152,10 @@ class ProducerCore:
         try:
             for partition, indices in shares.items():
                 for piece in _pieces(indices, wires, sendings):
-                    sent = yield from self._send_piece(partition, [wires[index] for index in piece], sendings[piece[0]])
+                    try:
+                        sent = yield from self._send_piece(partition, [wires[index] for index in piece], sendings[piece[0]])
+                    except ValidationFailed as error:
+                        raise _renumbered(error, piece) from None
                     for index, delivery in zip(piece, sent):
                         deliveries[index] = delivery
         except PubsubError as error:
@@ -312,6 +316,16 @@ def _is_ordered(record: NewRecord, sending: Sending) -> bool:
     """Return whether a record waits for earlier ones of its partition. A delayed record is ordered by its due time instead, and
     the partition of one that has only an idempotency key is not known."""
     return not sending.is_delayed and (sending.idempotency_key is None or record.key is not None)
+
+
+def _renumbered(error: ValidationFailed, piece: Sequence[int]) -> ValidationFailed:
+    """Name an invalid record by its index in the caller's list, and not in the request that had the records in `piece`."""
+    detail = error.problem.get("detail")
+    if not isinstance(detail, list) or detail[0].get("type") != "invalid_value":
+        return error
+    location = detail[0]["loc"]
+    index = piece[int(location[2]) if "records" in location else 0]
+    return ValidationFailed(error.broker, {**error.problem, "detail": [{**detail[0], "loc": ["body", "records", str(index), "value"]}]})
 
 
 def _with_key(request: Request, idempotency_key: str) -> Request:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, Protocol, Union
+from typing import Any, Literal, Protocol, Union
 
 from . import checks
 from .pages import PAGE_MAX, Listing
 from .records import Delivery, Record
 from .steps import Steps
 from .transport import Request, Transport, segment
+from .types import Discarded, JobsCancelled, Redriven
 
 
 class _Positioned(Protocol):
@@ -23,6 +24,7 @@ class _Positioned(Protocol):
 
 #: Jobs or dead letters, or their `(partition, offset)` pairs.
 Positions = Iterable[Union[_Positioned, tuple[int, int]]]
+OpenState = Literal["in_flight", "waiting", "dead_lettering"]
 
 
 @dataclass(frozen=True)
@@ -72,7 +74,7 @@ class DeadLetterRecord(Record):
     processed: bool = False
 
 
-def jobs(group: str, topic: str, state: str | None) -> Listing[OpenJob]:
+def jobs(group: str, topic: str, state: OpenState | None) -> Listing[OpenJob]:
     """Return the open jobs of a group."""
 
     def read(page: Mapping[str, Any]) -> list[OpenJob]:
@@ -96,7 +98,8 @@ def job(transport: Transport, group: str, topic: str, partition: int, offset: in
     """Look up one job."""
     checks.whole("partition", partition)
     checks.whole("offset", offset)
-    found = yield from transport.call(Request("GET", _path(group, topic, f"jobs/{partition}/{offset}"), {"topic": topic}))
+    request = Request("GET", _path(group, topic, f"jobs/{partition}/{offset}"), {"topic": topic})
+    found = yield from transport.call(transport.formatted(request))
     return JobDetail(
         partition=found["partition"],
         offset=found["offset"],
@@ -109,7 +112,7 @@ def job(transport: Transport, group: str, topic: str, partition: int, offset: in
     )
 
 
-def cancel(transport: Transport, group: str, topic: str, selected: Positions) -> Steps[dict[str, Any]]:
+def cancel(transport: Transport, group: str, topic: str, selected: Positions) -> Steps[JobsCancelled]:
     """Cancel jobs, and add up the responses."""
     path = _path(group, topic, "cancel")
     items = _listed("jobs", selected)
@@ -120,7 +123,7 @@ def cancel(transport: Transport, group: str, topic: str, selected: Positions) ->
         if isinstance(item, Delivery) and item.id is not None:
             raise TypeError("jobs contains the delivery of a delayed record, which has no offset: use cancel_delayed")
 
-    total: dict[str, Any] = {"group": group, "topic": topic, "cancelled": 0, "in_flight": 0}
+    total: JobsCancelled = {"group": group, "topic": topic, "cancelled": 0, "in_flight": 0}
     for selection in _selections("jobs", items):
         response = yield from transport.call(Request("POST", path, body={"topic": topic, **selection}))
         for name in ("cancelled", "in_flight"):
@@ -161,10 +164,10 @@ def retry(transport: Transport, group: str, topic: str, selected: Positions | No
     return retried
 
 
-def redrive(transport: Transport, group: str, topic: str, selected: Positions | None) -> Steps[dict[str, Any]]:
+def redrive(transport: Transport, group: str, topic: str, selected: Positions | None) -> Steps[Redriven]:
     """Return dead letters to their group, and add up the responses."""
     path = _path(group, topic, "redrive")
-    total: dict[str, Any] = {"group": group, "topic": topic, "redriven": 0, "already_redriven": 0, "skipped": []}
+    total: Redriven = {"group": group, "topic": topic, "redriven": 0, "already_redriven": 0, "skipped": []}
     for selection in _selections("dead_letters", selected):
         body = {"topic": topic, **selection}
         while True:
@@ -172,19 +175,19 @@ def redrive(transport: Transport, group: str, topic: str, selected: Positions | 
             for name in ("redriven", "already_redriven", "skipped"):
                 total[name] += response[name]
             # As in the API, these are omitted while they are 0.
-            for name in ("discarded", "processed"):
-                if response.get(name):
-                    total[name] = total.get(name, 0) + response[name]
+            for optional in ("discarded", "processed"):
+                if response.get(optional):
+                    total[optional] = total.get(optional, 0) + response[optional]
             if response.get("next") is None:
                 break
             body = {**body, "after": response["next"]}
     return total
 
 
-def discard(transport: Transport, group: str, topic: str, selected: Positions) -> Steps[dict[str, Any]]:
+def discard(transport: Transport, group: str, topic: str, selected: Positions) -> Steps[Discarded]:
     """Discard dead letters, and add up the responses."""
     path = _path(group, topic, "discard")
-    total: dict[str, Any] = {"group": group, "topic": topic, "discarded": 0, "already_discarded": 0, "already_redriven": 0, "skipped": []}
+    total: Discarded = {"group": group, "topic": topic, "discarded": 0, "already_discarded": 0, "already_redriven": 0, "skipped": []}
     for selection in _selections("dead_letters", _listed("dead_letters", selected)):
         response = yield from transport.call(Request("POST", path, body={"topic": topic, **selection}))
         for name in ("discarded", "already_discarded", "already_redriven", "skipped"):

@@ -62,9 +62,9 @@ class Record:
     offset: int
     #: Given by the leader, milliseconds since 1970; the same on every replica.
     timestamp_ms: int
-    #: Bytes if it is not UTF-8.
+    #: Bytes if it is not UTF-8, or if the key format is `bytes`.
     key: Union[str, bytes, None]
-    #: As published: bytes come back as bytes.
+    #: As published, unless the topic or the reader has a value format.
     value: Any
     headers: Mapping[str, Any] = field(default_factory=dict)
 

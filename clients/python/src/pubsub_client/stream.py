@@ -128,7 +128,7 @@ class StreamCore:
         if self._is_selector:
             path, feature, query["topics"] = "/stream", SELECTORS, self.topic
         request = Request("GET", path, query, headers=headers, patience=_SILENCE_MAX, feature=feature)
-        return (yield from self.transport.send(request))
+        return (yield from self.transport.send(self.transport.formatted(request)))
 
     def _last_epoch(self) -> Optional[int]:
         """Return the epoch to reconnect with. Without one, the stream would take its name back from a newer process."""

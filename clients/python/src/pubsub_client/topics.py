@@ -165,7 +165,7 @@ class TopicsCore:
             **self._settings.filter,
             **self._member.fields(None),
         }
-        request = Request("GET", "/poll", query, patience=wait + _RESPONSE_SLACK, feature=SELECTORS)
+        request = self.transport.formatted(Request("GET", "/poll", query, patience=wait + _RESPONSE_SLACK, feature=SELECTORS))
 
         self._is_epoch_stale = True
         for _ in range(_STALE_RETRIES):

@@ -6,6 +6,7 @@ after each was tried is there a wait. A try whose outcome is not known is repeat
 
 from __future__ import annotations
 
+import copy
 import itertools
 import json
 import logging
@@ -14,7 +15,7 @@ import os
 import re
 import secrets
 import time
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Iterable, Iterator, Mapping, Optional, Tuple, Union
 from urllib.parse import quote
 
@@ -31,6 +32,7 @@ from .errors import (
     Unavailable,
     detail_text,
 )
+from .formats import KeyFormat, ValueFormat, format_fields
 from .identity import CLUSTER_HEADER
 from .json_form import to_json
 from .retry import Backoff, RetryPolicy
@@ -51,6 +53,8 @@ _TIMEOUT_MAX = 60.0
 _WAIT_MAX = 900
 #: How a broker before 0.4.0 rejects a selector in place of a topic's name.
 _SELECTOR_AS_NAME = re.compile(r'there is no topic "[^"]*[*,]')
+#: The name of this feature in the error for a broker before 0.5.0.
+_FORMATS = "value_format and key_format"
 
 
 @dataclass(frozen=True)
@@ -102,7 +106,7 @@ class Request:
     deadline: Optional[float] = None
     #: Whether the broker is told how long it may wait (`timeout_ms`): its answer must come before nobody waits for it.
     bounded: bool = False
-    #: A feature that the request needs and that brokers before 0.4.0 lack. Such brokers are passed over.
+    #: A feature that the request needs and that older brokers lack. Such brokers are passed over.
     feature: Optional[str] = None
 
 
@@ -193,7 +197,7 @@ def _lacks_feature(request: Request, answer: Answer) -> bool:
         return False
     if 200 <= answer.status < 300:
         # Brokers of 0.1.0 ignore a filter instead of rejecting it. Like those of 0.2.0, they send no cluster id.
-        return request.feature == FILTERS and not answer.headers.get(CLUSTER_HEADER)
+        return request.feature in (FILTERS, _FORMATS) and not answer.headers.get(CLUSTER_HEADER)
 
     problem = problem_of(answer)
     detail = problem.get("detail")
@@ -203,7 +207,8 @@ def _lacks_feature(request: Request, answer: Answer) -> bool:
 
 
 def _unsupported(broker: str, request: Request, answer: Answer) -> Failure:
-    detail = f"{broker} does not support {request.feature}: upgrade all brokers to 0.4.0 or later"
+    release = "0.5.0" if request.feature == _FORMATS else "0.4.0"
+    detail = f"{broker} does not support {request.feature}: upgrade all brokers to {release} or later"
     if answer.status < 300:
         detail += f", and let proxies pass the response header {CLUSTER_HEADER}"
     return Failure("no", detail, {"code": "UNSUPPORTED", "status": 422, "detail": detail}, is_outdated=True)
@@ -226,10 +231,27 @@ class Transport:
         self._bearer = bearer or Bearer(settings.token)
         self._prefix = secrets.token_hex(8)
         self._numbers: Iterator[int] = itertools.count(1)
+        self._formats: Mapping[str, str] = {}
 
     def fork(self) -> "Transport":
         """Return a transport that picks brokers on its own, among the same ones."""
-        return Transport(self.book.copy(), self.settings, self._bearer)
+        forked = Transport(self.book.copy(), self.settings, self._bearer)
+        forked._formats = self._formats
+        return forked
+
+    def with_formats(self, value_format: Optional[ValueFormat], key_format: Optional[KeyFormat]) -> "Transport":
+        """Return the same transport, for a reader that wants these formats instead of the topic's."""
+        reading = copy.copy(self)
+        reading._formats = format_fields(value_format, key_format)
+        return reading
+
+    def formatted(self, request: Request) -> Request:
+        """Add the reader's formats to a request that returns records."""
+        if not self._formats:
+            return request
+        if isinstance(request.body, Mapping):
+            return replace(request, body={**request.body, **self._formats}, feature=_FORMATS)
+        return replace(request, query={**request.query, **self._formats}, feature=_FORMATS)
 
     def request_id(self) -> str:
         """Return a name for one request in the logs of the brokers. Forked processes share the prefix."""

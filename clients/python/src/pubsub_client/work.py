@@ -296,7 +296,7 @@ class Work:
         whole = {field: self.topic, "group_id": self.group, **body}
         request = Request("POST", path, body=whole, patience=patience, deadline=deadline, feature=feature)
         try:
-            return (yield from self.transport.send(request))
+            return (yield from self.transport.send(self.transport.formatted(request) if path == "/take" else request))
         except OutcomeUnknown as error:
             # Saying something again changes nothing, so that the last answer tells everything.
             if isinstance(error.__cause__, Refused):
