@@ -1,10 +1,11 @@
 // Looking at a cluster and managing it: topics, brokers, groups. Answers are the JSON objects of the API.
 
 import { refusedWith } from './errors.js';
-import { FLAG, TEXT, TIME, WHOLE, checked, oneOf, placeOf, refuseUnknown, segment, timeMs } from './options.js';
+import { FLAG, FORMATS, TEXT, TIME, WHOLE, checked, formatFields, oneOf, placeOf, refuseUnknown, segment, timeMs } from './options.js';
 import { itemsOf, listed, readDeadLetters, readDelayed, readJobDetail, readJobs, selectionsOf } from './pages.js';
 
 /** @typedef {Record<string, any>} Json */
+/** @typedef {import('./options.js').FormatOptions} FormatOptions */
 
 /**
  * Settings of a topic.
@@ -21,6 +22,10 @@ import { itemsOf, listed, readDeadLetters, readDelayed, readJobDetail, readJobs,
  * @property {"lz4" | "zstd" | null} [compression]
  * @property {boolean} [unclean_election]
  * @property {boolean} [index_keys]
+ * @property {FormatOptions['valueFormat'] | null} [value_format] How readers get values.
+ * @property {FormatOptions['keyFormat'] | null} [key_format] How readers get keys.
+ * @property {"off" | "report" | "enforce" | null} [validation] What happens to a value that does not match the format or the schema.
+ * @property {object | null} [schema] The JSON Schema of the values.
  * @property {"crc32c" | "murmur2"} [partitioner]
  * @property {Record<string, string | null>} [kafka_settings]
  * @property {unknown} [owner]
@@ -91,6 +96,7 @@ const GROUP_SETTINGS = [
 const SETTINGS = [
   ...['partitions', 'replication_factor', 'min_isr', 'retention_ms', 'retention_bytes', 'compact', 'max_record_bytes'],
   ...['dedup_window_ms', 'compression', 'unclean_election', 'partitioner', 'kafka_settings', 'owner', 'retention_groups', 'index_keys'],
+  ...['value_format', 'key_format', 'validation', 'schema'],
 ];
 /** A broker is to give up so much earlier than this client: it can say whether anything was done. */
 const ANSWER_SLACK_MS = 1_000;
@@ -174,11 +180,13 @@ export class Admin {
    * Iterates over the delayed records that are not due yet, soonest first.
    * @template [T=any] The type of the records' values.
    * @param {string} topic
+   * @param {FormatOptions} [formats]
    * @returns {AsyncGenerator<import('./pages.js').DelayedRecord<T>, void>}
    */
-  delayed(topic) {
+  delayed(topic, formats = {}) {
     const path = delayedPath(topic);
-    return itemsOf((page) => this.#call('GET', path, page), readDelayed);
+    const query = formatFields(checked('delayed', formats, FORMATS));
+    return itemsOf((page) => this.#call('GET', path, { ...query, ...page }), readDelayed);
   }
 
   /** Returns the number of delayed records that are not due yet. @param {string} topic @returns {Promise<number>} */
@@ -304,12 +312,13 @@ export class Admin {
    * @param {string} group
    * @param {string} topic
    * @param {{ partition: number, offset: number }} position
+   * @param {FormatOptions} [formats]
    * @returns {Promise<import('./pages.js').JobDetail<T>>}
    */
-  async job(group, topic, position) {
+  async job(group, topic, position, formats = {}) {
     const [partition, offset] = placeOf(position);
     const path = queuePath(group, topic, `jobs/${Number(partition)}/${Number(offset)}`);
-    return readJobDetail(topic, await this.#call('GET', path, { topic }));
+    return readJobDetail(topic, await this.#call('GET', path, { topic, ...formatFields(checked('job', formats, FORMATS)) }));
   }
 
   /**
@@ -354,13 +363,15 @@ export class Admin {
    * @template [T=any] The type of the records' values.
    * @param {string} group
    * @param {string} topic The queue's topic, not the dead-letter topic.
-   * @param {{ includeRedriven?: boolean, reason?: string }} [filter] With `reason`, only those whose reason contains that text.
+   * @param {{ includeRedriven?: boolean, reason?: string } & FormatOptions} [filter] With `reason`, only those whose reason contains that
+   *   text.
    * @returns {AsyncGenerator<import('./pages.js').DeadLetterRecord<T>, void>}
    */
   deadLetters(group, topic, filter = {}) {
-    const { includeRedriven, reason } = checked('deadLetters', filter, { includeRedriven: FLAG, reason: TEXT });
+    const { includeRedriven, reason, ...formats } = checked('deadLetters', filter, { includeRedriven: FLAG, reason: TEXT, ...FORMATS });
     const path = queuePath(group, topic, 'dead-letters');
-    return itemsOf((page) => this.#call('GET', path, { topic, include_redriven: includeRedriven, reason, ...page }), readDeadLetters);
+    const query = { topic, include_redriven: includeRedriven, reason, ...formatFields(formats) };
+    return itemsOf((page) => this.#call('GET', path, { ...query, ...page }), readDeadLetters);
   }
 
   /**

@@ -5,7 +5,7 @@ import { BrokerBook, brokerList } from './brokers.js';
 import { Consumer } from './consumer.js';
 import { refusedWith } from './errors.js';
 import { readHistory } from './history.js';
-import { FLAG, FUNCTION, MILLISECONDS, OBJECT, checked, segment } from './options.js';
+import { FLAG, FORMATS, FUNCTION, MILLISECONDS, OBJECT, checked, formatFields, segment } from './options.js';
 import { Producer } from './producer.js';
 import { fromWire, keySegment } from './records.js';
 import { RETRY } from './retry.js';
@@ -76,8 +76,10 @@ export class Client {
 
   /**
    * Returns a producer of a topic. Nothing is sent yet.
+   * @template [T=unknown] The type of the records' values.
    * @param {string} topic
    * @param {import('./producer.js').ProducerOptions} [options]
+   * @returns {Producer<T>}
    */
   producer(topic, options = {}) {
     return new Producer(this.#transport.fork(), topic, options);
@@ -128,7 +130,7 @@ export class Client {
    * @template [T=any] What the values of the records are.
    * @param {string} topic
    * @param {string} group
-   * @param {{ maxRecords?: number, waitMs?: number, priority?: boolean, ackWaitMs?: number }} [options]
+   * @param {import('./work.js').TakeOptions} [options]
    * @returns {Promise<import('./records.js').TakenRecord<T>[]>}
    */
   async take(topic, group, options = {}) {
@@ -176,13 +178,15 @@ export class Client {
    * @template [T=any] The type of the record's value.
    * @param {string} topic
    * @param {import('./records.js').Key} key
+   * @param {import('./options.js').FormatOptions} [formats]
    * @returns {Promise<import('./records.js').ConsumerRecord<T> | null>}
    */
-  async get(topic, key) {
+  async get(topic, key, formats = {}) {
     const path = `/topics/${segment('topic', topic)}/keys/${keySegment(key)}`;
+    const query = { key_encoding: 'base64', ...formatFields(checked('get', formats, FORMATS)) };
     let record = null;
     try {
-      record = fromWire(topic, await this.#transport.json({ method: 'GET', path, query: { key_encoding: 'base64' } }));
+      record = fromWire(topic, await this.#transport.json({ method: 'GET', path, query }));
     } catch (error) {
       if (!refusedWith(error, ['KEY_NOT_FOUND'])) throw error;
     }

@@ -4,8 +4,8 @@
 // records come in order of offset and none comes twice in one session. What is kept beyond a session is only what was committed.
 
 import { TakenOver, UNNAMED, Unavailable, refusedWith } from './errors.js';
-import { FILTER, FLAG, MILLISECONDS, START, TEXT, WHOLE } from './options.js';
-import { checked, filterQuery, isSelector, placeOf, refuseNamedFilter, segment } from './options.js';
+import { FILTER, FLAG, FORMATS, MILLISECONDS, START, TEXT, WHOLE } from './options.js';
+import { checked, filterQuery, formatFields, isSelector, placeOf, refuseNamedFilter, segment } from './options.js';
 import { Places } from './places.js';
 import { unlessEnding } from './process.js';
 import { pause } from './retry.js';
@@ -36,7 +36,7 @@ import { spansOf } from './tracing.js';
  *   minutes by default), and then others may take them.
  */
 
-/** @typedef {ReadOptions & import('./options.js').FilterOptions} ConsumerOptions */
+/** @typedef {ReadOptions & import('./options.js').FilterOptions & import('./options.js').FormatOptions} ConsumerOptions */
 
 /** @type {Record<keyof ConsumerOptions, import('./options.js').Kind>} */
 const OPTIONS = {
@@ -50,6 +50,7 @@ const OPTIONS = {
   preferReplica: WHOLE,
   workTimeoutMs: MILLISECONDS,
   ...FILTER,
+  ...FORMATS,
 };
 /** How much longer than the long-poll itself an answer is waited for. */
 const ANSWER_SLACK_MS = 3_000;
@@ -402,6 +403,7 @@ export class Consumer {
         timeout_ms: Math.round(wait),
         ...this.#member.fields,
         ...filterQuery(this.#options),
+        ...formatFields(this.#options),
         prefer_replica: preferReplica,
       },
       patienceMs: wait + ANSWER_SLACK_MS,

@@ -9,6 +9,7 @@ export const FILES = { own: '/var/run/secrets/pubsub.dev/token', pod: '/var/run/
 const RESOLV_CONF = '/etc/resolv.conf';
 /** How long a file's text is used: Kubernetes renews it long before the token ends. */
 const KEPT_MS = 10_000;
+const UTF_16_MARKS = new Map([[0xfffe, 'utf-16le'], [0xfeff, 'utf-16be']]);
 /** Browsers have neither. */
 const node = /** @type {any} */ (globalThis).process;
 
@@ -25,6 +26,12 @@ export function inCluster(host, resolvConf = '') {
   const search = resolvConf.match(/^search.*/gm)?.pop() ?? '';
   const domain = /^search\s+[^\s.]+\.svc\.(\S+)\s+svc\.\1\s+\1(\s|$)/.exec(search.toLowerCase())?.[1];
   return domain !== undefined && host.replace(/\.$/, '').endsWith(`.svc.${domain.replace(/\.$/, '')}`);
+}
+
+/** Decodes a file. Editors on Windows add a byte-order mark, and PowerShell writes UTF-16. @param {Uint8Array} [saved] */
+function textOf(saved = new Uint8Array()) {
+  const encoding = UTF_16_MARKS.get((saved[0] << 8) | saved[1]);
+  return new TextDecoder(encoding).decode(saved);
 }
 
 /** The header that lets requests in. */
@@ -51,7 +58,9 @@ export class Bearer {
    * @returns {Record<string, string>}
    */
   headers(broker, isAsked = false) {
-    let token = this.#given || this.#ofFile(node?.env?.PUBSUB_TOKEN_FILE || FILES.own);
+    const file = node?.env?.PUBSUB_TOKEN_FILE || FILES.own;
+    let token = this.#given || this.#ofFile(file);
+    if (!this.#given && /[^ -~]/.test(token)) throw new TypeError(`${file} must hold only the token, on one line`);
     if (!token && this.#podFile && this.#isInside(new URL(broker).hostname)) {
       this.#isAsked ||= isAsked;
       if (this.#isAsked) token = this.#ofFile(this.#podFile);
@@ -84,7 +93,7 @@ export class Bearer {
       read = { at: now, text: '' };
       this.#read.set(path, read);
       try {
-        read.text = node?.getBuiltinModule?.('node:fs')?.readFileSync(path, 'ascii').trim() ?? '';
+        read.text = textOf(node?.getBuiltinModule?.('node:fs')?.readFileSync(path)).trim();
       } catch {
         // A broker that asks says what is missing.
       }

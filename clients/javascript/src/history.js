@@ -1,9 +1,9 @@
 // The last records of a topic or of some keys, in pages that lead further back.
 
-import { FILTER, TEXT, WHOLE, checked, filterQuery, segment } from './options.js';
+import { FILTER, FORMATS, TEXT, WHOLE, checked, filterQuery, formatFields, segment } from './options.js';
 import { fromWire } from './records.js';
 
-/** @typedef {{ last?: number, before?: string } & import('./options.js').FilterOptions} HistoryOptions */
+/** @typedef {{ last?: number, before?: string } & import('./options.js').FilterOptions & import('./options.js').FormatOptions} HistoryOptions */
 
 /**
  * @template [T=any]
@@ -13,7 +13,7 @@ import { fromWire } from './records.js';
  * @property {string} [lastEventId] In the newest page: pass it to a stream, which then continues after these records.
  */
 
-const OPTIONS = { last: WHOLE, before: TEXT, ...FILTER };
+const OPTIONS = { last: WHOLE, before: TEXT, ...FILTER, ...FORMATS };
 const LAST_DEFAULT = 20;
 /** The most records that one request can ask for. */
 const REQUEST_MAX = 1_000;
@@ -27,12 +27,13 @@ const REQUEST_MAX = 1_000;
  */
 export async function readHistory(transport, topic, options) {
   const path = `/topics/${segment('topic', topic)}/records`;
-  const { last = LAST_DEFAULT, before, ...filter } = checked('a history', options, OPTIONS);
+  const { last = LAST_DEFAULT, before, ...reading } = checked('a history', options, OPTIONS);
 
   /** @type {History} */
   const history = { records: [], before };
   do {
-    const query = { ...filterQuery(filter), last: Math.min(last - history.records.length, REQUEST_MAX), before: history.before };
+    const missing = Math.min(last - history.records.length, REQUEST_MAX);
+    const query = { ...filterQuery(reading), ...formatFields(reading), last: missing, before: history.before };
     const page = await transport.json({ method: 'GET', path, query });
     history.records.unshift(...page.records.map((/** @type {any} */ wire) => fromWire(topic, wire)));
     history.before = page.before;

@@ -46,8 +46,12 @@ export * as default from './index.js';
  * @typedef {import('./history.js').History<T>} History
  */
 /**
+ * @template [T=unknown]
+ * @typedef {import('./records.js').NewRecord<T>} NewRecord
+ */
+/**
  * @typedef {import('./pages.js').OpenJob} OpenJob
- * @typedef {import('./records.js').NewRecord} NewRecord
+ * @typedef {import('./options.js').FormatOptions} FormatOptions
  * @typedef {import('./records.js').RecordOptions} RecordOptions
  * @typedef {import('./records.js').ConsumedRecord} ConsumedRecord
  * @typedef {import('./records.js').Delivery} Delivery

@@ -33,6 +33,7 @@ export const START = [
  * @property {string | string[]} [key] A record must have one of these keys, or a key with one of the prefixes.
  * @property {string | string[]} [keyPrefix] See `key`.
  * @property {string | string[]} [filter] Conditions that must all hold: `header:NAME=TEXT`, `header:NAME^=TEXT`, `key=TEXT` or `key^=TEXT`.
+ *   Consumers and histories also accept `value*=TEXT`, `value:/json/pointer=TEXT` and `value:/json/pointer^=TEXT`.
  */
 
 /** An empty array is refused, because brokers would return every record instead of none. @type {Kind} */
@@ -49,6 +50,21 @@ export function refuseNamedFilter({ key, keyPrefix, filter, group, consumer }) {
   if ((key ?? keyPrefix ?? filter) !== undefined && (group ?? consumer) !== undefined) {
     throw new TypeError('key, keyPrefix and filter cannot be combined with group or consumer: use a work queue with a filter');
   }
+}
+
+/**
+ * The formats in which a reader gets records, instead of the topic's.
+ * @typedef {object} FormatOptions
+ * @property {'auto' | 'json' | 'text' | 'bytes'} [valueFormat] `bytes` returns the exact bytes, and `text` a string if they are UTF-8.
+ *   `json` returns whatever is valid JSON as a parsed value.
+ * @property {'auto' | 'bytes'} [keyFormat] `auto` returns a string if the key is UTF-8.
+ */
+
+export const FORMATS = { valueFormat: oneOf('auto', 'json', 'text', 'bytes'), keyFormat: oneOf('auto', 'bytes') };
+
+/** Returns the request fields of the formats. @param {FormatOptions} options */
+export function formatFields({ valueFormat, keyFormat }) {
+  return { value_format: valueFormat ?? undefined, key_format: keyFormat ?? undefined };
 }
 
 /** Whether a text is a list of topic names and patterns, such as `urgent,orders.*`, rather than one name. @param {string} topic */

@@ -1,6 +1,6 @@
 // Publishing: once each, to whichever broker answers.
 
-import { MalformedAnswer, PartlyPublished, PubsubError, refusedWith } from './errors.js';
+import { MalformedAnswer, PartlyPublished, PubsubError, Refused, refusedWith } from './errors.js';
 import { Lane, RECORDS_MAX } from './lane.js';
 import { FLAG, MILLISECONDS, OBJECT, ANYTHING, WHOLE, checked, oneOf, segment, shown } from './options.js';
 import { partitionOfKey, toWire } from './records.js';
@@ -53,7 +53,10 @@ const UPGRADE_CHECK_EVERY_MS = 60_000;
 /** Errors after which the topic is looked up again. One whose partitioner was changed reports an invalid partition. */
 const STALE_METADATA = ['TOPIC_NOT_FOUND', 'PARTITION_NOT_FOUND', 'VALIDATION_FAILED'];
 
-/** Publishes to one topic. Concurrent calls share requests if the producer is idempotent. */
+/**
+ * Publishes to one topic. Concurrent calls share requests if the producer is idempotent.
+ * @template [T=unknown] The type of the records' values.
+ */
 export class Producer {
   #transport;
   #topic;
@@ -90,7 +93,7 @@ export class Producer {
   /**
    * Publishes one record and waits as `acks` says. Throws OutcomeUnknown if it may or may not be published; after any other error
    * it certainly is not.
-   * @param {unknown} value
+   * @param {T} value
    * @param {{ key?: import('./records.js').Key | null, headers?: Record<string, unknown> } & import('./records.js').RecordOptions} [more]
    * @returns {Promise<Delivery>}
    */
@@ -104,7 +107,7 @@ export class Producer {
    * Publishes many records, in as few requests as fit; those of one key stay in order, and so does the answer. Throws
    * PartlyPublished if a request failed after another one succeeded. A record with its own idempotency key or delay is sent in a
    * request of its own.
-   * @param {Iterable<NewRecord>} given
+   * @param {Iterable<import('./records.js').NewRecord<T>>} given
    * @returns {Promise<Delivery[]>}
    */
   async publishMany(given) {
@@ -149,7 +152,8 @@ export class Producer {
     try {
       for (const [partition, indices] of shares) {
         for (const piece of this.#pieces(indices, texts, sendings)) {
-          const sent = await this.#sendPiece(partition, piece.map((index) => texts[index]), sendings[piece[0]]);
+          const sending = this.#sendPiece(partition, piece.map((index) => texts[index]), sendings[piece[0]]);
+          const sent = await sending.catch((error) => Promise.reject(renumbered(error, piece)));
           piece.forEach((index, at) => (deliveries[index] = sent[at]));
         }
       }
@@ -369,6 +373,20 @@ export class Producer {
       throw error;
     }
   }
+}
+
+/**
+ * Names an invalid record by its index in the caller's list, and not in the request that had the records in `piece`.
+ * @param {unknown} error
+ * @param {number[]} piece
+ */
+function renumbered(error, piece) {
+  if (!(error instanceof Refused)) return error;
+  const [fault] = Array.isArray(error.problem.detail) ? error.problem.detail : [];
+  if (fault?.type !== 'invalid_value') return error;
+
+  const index = piece[fault.loc.includes('records') ? Number(fault.loc[2]) : 0];
+  return new Refused(error.broker, { ...error.problem, detail: [{ ...fault, loc: ['body', 'records', String(index), 'value'] }] });
 }
 
 /** @param {Wire[]} records @returns {Wire} */

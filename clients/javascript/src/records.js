@@ -5,7 +5,8 @@ import { refuseUnknown, shown } from './options.js';
 /**
  * A record to publish. The value is anything that JSON has a form for, or bytes: an ArrayBuffer, or a view of one such as a
  * Uint8Array. Records of one key stay in order. One that was read can be published again, in its HTTP form; its position is ignored.
- * @typedef {{ value: unknown, key?: Key | null, headers?: Record<string, unknown> } & RecordOptions} NewRecord
+ * @template [T=unknown]
+ * @typedef {{ value: T, key?: Key | null, headers?: Record<string, unknown> } & RecordOptions} NewRecord
  */
 
 /**
@@ -46,8 +47,8 @@ import { refuseUnknown, shown } from './options.js';
  * @property {number} partition
  * @property {number} offset
  * @property {number} timestampMs Given by the leader, since 1970; the same on every replica.
- * @property {string | Uint8Array | null} key Bytes if it is not UTF-8.
- * @property {T} value As published: bytes come back as bytes.
+ * @property {string | Uint8Array | null} key Bytes if it is not UTF-8, or if the key format is `bytes`.
+ * @property {T} value As published, unless the topic or the reader has a value format.
  * @property {Record<string, any>} headers
  */
 

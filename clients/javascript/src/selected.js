@@ -2,7 +2,7 @@
 // position, the records of the last poll, and what is left to commit.
 
 import { refusedWith } from './errors.js';
-import { filterQuery, fromText, topicOf } from './options.js';
+import { filterQuery, formatFields, fromText, topicOf } from './options.js';
 import { fromWire } from './records.js';
 
 /**
@@ -87,6 +87,7 @@ export class SelectedTopics {
       ...this.#member.fields,
       member_epoch: undefined,
       ...filterQuery(this.#options),
+      ...formatFields(this.#options),
       from: fromText(start),
       position: this.#position,
       max_records: maxRecords,

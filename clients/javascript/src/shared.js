@@ -25,10 +25,10 @@ export class SharedRequests {
   /** A response may have few records, as with a selector of many topics. Smaller takes then run side by side. */
   #takeMax = LANES_MAX;
 
-  /** @param {Work} work @param {{ waitMs?: number, priority?: boolean }} options */
-  constructor(work, { waitMs, priority }) {
+  /** @param {Work} work @param {import('./work.js').TakeOptions} options */
+  constructor(work, { waitMs, priority, valueFormat, keyFormat }) {
     this.#work = work;
-    this.#options = { waitMs, priority };
+    this.#options = { waitMs, priority, valueFormat, keyFormat };
   }
 
   /**

@@ -3,8 +3,8 @@
 import { OutcomeUnknown, TakenOver, UNNAMED, Unavailable, refusal, refusedWith } from './errors.js';
 import { EventParser } from './events.js';
 import { listedId } from './ids.js';
-import { FILTER, FUNCTION, START, TEXT, WHOLE } from './options.js';
-import { checked, filterQuery, fromText, isSelector, oneOf, placeOf, refuseNamedFilter, segment, topicOf } from './options.js';
+import { FILTER, FORMATS, FUNCTION, START, TEXT, WHOLE } from './options.js';
+import { checked, filterQuery, formatFields, fromText, isSelector, oneOf, placeOf, refuseNamedFilter, segment, topicOf } from './options.js';
 import { unlessEnding } from './process.js';
 import { fromWire } from './records.js';
 import { pause, unlessAborted } from './retry.js';
@@ -33,7 +33,7 @@ import { judge } from './transport.js';
  * @property {(state: StreamState) => void} [onState] Called when `state` changes.
  */
 
-/** @typedef {FollowOptions & import('./options.js').FilterOptions} StreamOptions */
+/** @typedef {FollowOptions & import('./options.js').FilterOptions & import('./options.js').FormatOptions} StreamOptions */
 /** @typedef {'connecting' | 'open' | 'reconnecting' | 'closed'} StreamState */
 /** `topic` is null if a selector's stream cannot tell which topic it has lost. @typedef {{ topic: string | null, reason: string }} Gap */
 /** @typedef {{ topic: string, topic_id?: string, partition: number, offset: number }} Position */
@@ -55,6 +55,7 @@ const OPTIONS = {
   onGap: FUNCTION,
   onState: FUNCTION,
   ...FILTER,
+  ...FORMATS,
 };
 
 /** Brokers show every few seconds that they live; one that is silent for so long is given up. */
@@ -407,6 +408,7 @@ export class Stream {
       ...this.#member.fields,
       topics: this.#hasSelector ? this.#topic : undefined,
       ...filterQuery(this.#options),
+      ...formatFields(this.#options),
       // For partitions that the last event does not name yet.
       from: fromText(this.#options.start),
       last: this.#options.last,

@@ -1,7 +1,7 @@
 // Single records of a topic that the workers of a group share: taking them, and saying what became of them.
 
 import { OutcomeUnknown, Refused, keepName } from './errors.js';
-import { FLAG, MILLISECONDS, TEXT, WHOLE, checked, isSelector, segment, shown } from './options.js';
+import { FLAG, FORMATS, MILLISECONDS, TEXT, WHOLE, checked, formatFields, isSelector, segment, shown } from './options.js';
 import { fromTaken } from './records.js';
 
 /**
@@ -46,7 +46,11 @@ const RESULTS = { done: RECEIPTS, retry: RECEIPTS, dead: RECEIPTS, renew: RECEIP
 const VERDICT = { ...RESULTS, snooze: RECEIPTS, reason: TEXT, delayMs: DELAY, snoozeMs: DELAY, ackWaitMs: WHOLE };
 /** The longest wait that brokers take. @type {import('./options.js').Kind} */
 export const WAIT = [(value) => MILLISECONDS[0](value) && Number(value) <= 55_000, 'a number of milliseconds, at most 55000'];
-const TAKE = { maxRecords: WHOLE, waitMs: WAIT, priority: FLAG, ackWaitMs: WHOLE };
+/**
+ * @typedef {{ maxRecords?: number, waitMs?: number, priority?: boolean, ackWaitMs?: number }
+ *   & import('./options.js').FormatOptions} TakeOptions
+ */
+const TAKE = { maxRecords: WHOLE, waitMs: WAIT, priority: FLAG, ackWaitMs: WHOLE, ...FORMATS };
 /** The causes of a blocked queue that are no fault. */
 const BLOCKING_SETTINGS = ['max_in_flight', 'rate_limit'];
 
@@ -227,7 +231,7 @@ export class Work {
 
   /**
    * Waits for records, and says what became of former ones. A request with a selector cannot carry results.
-   * @param {{ maxRecords?: number, waitMs?: number, priority?: boolean, ackWaitMs?: number }} options
+   * @param {TakeOptions} options
    * @param {Verdict} [said]
    * @param {number} [deadlineMs]
    * @returns {Promise<TakenRecord[]>}
@@ -240,7 +244,7 @@ export class Work {
     // Before the wait, during which the broker may fail.
     await this.transport.learn();
     const asked = performance.now();
-    const reply = await this.#ask('/take', body, { patienceMs: waitMs + ANSWER_SLACK_MS, deadlineMs });
+    const reply = await this.#ask('/take', { ...body, ...formatFields(options) }, { patienceMs: waitMs + ANSWER_SLACK_MS, deadlineMs });
     const { records, refused = [], warnings = [], blocked, ack_wait_ms: ackWaitMs } = this.transport.parse(reply);
     this.ackWaitMs = Number(ackWaitMs);
     this.sayExpired(refused);

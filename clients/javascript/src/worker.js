@@ -4,7 +4,7 @@
 
 import { ABANDONED, HandlerCall } from './call.js';
 import { OutcomeUnknown, Unavailable } from './errors.js';
-import { FLAG, MILLISECONDS, WHOLE, checked, shown } from './options.js';
+import { FLAG, FORMATS, MILLISECONDS, WHOLE, checked, shown } from './options.js';
 import { joined, left, madeUpName, unlessEnding } from './process.js';
 import { Renewals } from './renewals.js';
 import { pause } from './retry.js';
@@ -27,7 +27,7 @@ import { Release, Retry, WAIT, Work, failed, isRelease } from './work.js';
 
 /**
  * How a worker works.
- * @typedef {object} WorkOptions
+ * @typedef {object} HandlingOptions
  * @property {number} [concurrency] How many records are worked on at a time (1).
  * @property {boolean} [priority] With a selector: takes from a later item only while no earlier one has a record. By default, topics take turns.
  * @property {number} [workTimeoutMs] Longest time for one record (an hour). Then `record.signal` is aborted, and after a further
@@ -38,6 +38,7 @@ import { Release, Retry, WAIT, Work, failed, isRelease } from './work.js';
  * @property {number} [gracePeriodMs] How long running handlers may continue once the worker stops; then their records are released. By
  *   default 8 s after SIGTERM, SIGHUP or SIGINT, and unlimited otherwise.
  */
+/** @typedef {HandlingOptions & import('./options.js').FormatOptions} WorkOptions */
 
 /** @type {import('./options.js').Kind} */
 const SIGNAL = [(value) => typeof value.aborted === 'boolean', 'an AbortSignal'];
@@ -54,6 +55,7 @@ const OPTIONS = {
   waitMs: WAIT,
   signal: SIGNAL,
   gracePeriodMs: GRACE,
+  ...FORMATS,
 };
 /** The default grace period when the process is ending. Docker kills a process after 10 s. */
 const GRACE_PERIOD_MS = 8_000;

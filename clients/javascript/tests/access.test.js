@@ -181,3 +181,21 @@ test("an error explains that the pod's token was withheld", options, () =>
     const withheld = /token of this pod was not sent, because pubsub.shop may be outside.*SERVICE.NAMESPACE.svc/;
     await assert.rejects(broker.client('pubsub.shop:8080').producer('t').publish(1), withheld);
   }));
+
+for (const encoding of ['utf8', 'utf16le']) {
+  test(`a token file may have a byte-order mark: ${encoding}`, options, () =>
+    guarded(async (broker, port) => {
+      process.env.PUBSUB_TOKEN_FILE = join(directory, 'saved');
+      writeFileSync(process.env.PUBSUB_TOKEN_FILE, '\ufeffof-the-pod\r\n', encoding);
+      await new Client(`127.0.0.1:${port}`).producer('t').publish(1);
+      assert.deepEqual([...new Set(broker.shown)], ['Bearer of-the-pod']);
+    }));
+}
+
+test('a file with more than a token is named and not sent', options, () =>
+  guarded(async (broker, port) => {
+    process.env.PUBSUB_TOKEN_FILE = join(directory, 'saved');
+    writeFileSync(process.env.PUBSUB_TOKEN_FILE, 'of-the-pod\n# expires in May');
+    await assert.rejects(new Client(`127.0.0.1:${port}`).producer('t').publish(1), /must hold only the token/);
+    assert.deepEqual(broker.shown, []);
+  }));

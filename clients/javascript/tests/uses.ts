@@ -62,3 +62,14 @@ export async function repair(): Promise<number> {
   client.admin.jobs('packers', 'orders', { state: 'done' });
   return (await client.admin.lag('packers', 'orders')).backlog;
 }
+
+const typed: Producer<Order> = client.producer<Order>('orders');
+export const sent: Promise<Delivery[]> = typed.publishMany([{ value: { item: 'book' }, key: 'a' }]);
+// @ts-expect-error An order has an item.
+typed.publish({ itme: 'book' });
+// @ts-expect-error
+typed.publishMany([{ value: 1 }]);
+export const untyped: Producer = client.producer('orders');
+export const exact: Consumer<Uint8Array> = client.consumer<Uint8Array>('orders', { valueFormat: 'bytes', keyFormat: 'bytes' });
+// @ts-expect-error There is no such format.
+client.stream('orders', { valueFormat: 'avro' });
