@@ -2,7 +2,7 @@
 
 import { change, every, get, permitted, segment } from './api.js';
 import { button, empty, h, put, say, title } from './dom.js';
-import { dialog, form, input, labelled } from './form.js';
+import { confirmation, dialog, form, input, labelled } from './form.js';
 import { count, counted, duration } from './format.js';
 import { lagOf, PAUSED, REBALANCING } from './groups.js';
 import { history } from './lag.js';
@@ -36,10 +36,11 @@ export function group(main, signal, place) {
     return lag ? { text: 'behind', kind: 'warn' } : { text: 'up to date', kind: 'good' };
   }
 
-  const reset = button('Reset…', { hidden: true, onclick: () => resetter(name, path) });
+  const reset = button('Reset…', { onclick: () => resetter(name, path) });
+  const actions = h('div.row', { hidden: true }, reset, button('Delete…', { class: 'bad', onclick: () => remove(name, path) }));
   /** @type {Permitted | undefined} */
   let may;
-  put(main, title(name, reset), h('p', { class: 'quiet row' }, about, trend), queue.head, body, stored.element);
+  put(main, title(name, actions), h('p', { class: 'quiet row' }, about, trend), queue.head, body, stored.element);
   every(2_000, signal, async () => {
     const since = performance.now();
     /** @type {Group} */
@@ -52,10 +53,10 @@ export function group(main, signal, place) {
       throw error;
     });
     may ??= await permitted({ group: name }, signal);
-    reset.hidden = !may.manage;
+    actions.hidden = !may.manage;
     const [lag, how] = [lagOf(seen), seen.assignment];
     const kind = how?.client_side ? ` · client-side assignment (${how.protocol_type}/${how.assignor})` : how?.consumer_protocol ? ' · consumer protocol (KIP-848)' : '';
-    say(about, `${counted(seen.members.length, 'member')} · lag ${count(lag)}${kind}`);
+    say(about, `${activity(seen)} · lag ${count(lag)}${kind}`);
     put(trend, history(name, lag));
     const content = await queue.show(seen, since);
     stored.show(content ? [] : (seen.selectors ?? []));
@@ -71,6 +72,22 @@ export function group(main, signal, place) {
     const source = seen.partitions[0]?.topic ?? `'${seen.selectors?.[0]?.topics ?? 'TOPIC'}'`;
     const readers = seen.work?.length ? work.element : seen.members.length ? members.element : empty('No active consumers. To read without moving this group’s offsets:', `pubsub subscribe ${source}`);
     if (body.lastChild !== readers && !(readers.matches('.empty') && body.querySelector('h2 + .empty'))) put(body, h('h2', 'Offsets'), positions.element, h('h2', seen.work?.length ? 'Workers' : 'Members'), readers);
+  });
+}
+
+/** A queue's workers are not members, so it reports their jobs. @param {Group} group */
+function activity({ members, work = [] }) {
+  const jobs = work.reduce((sum, { out }) => sum + out, 0);
+  const parts = [(members.length || !work.length) && counted(members.length, 'member'), work.length && `work queue · ${counted(jobs, 'job')} in flight`];
+  return parts.filter(Boolean).join(' · ');
+}
+
+/** @param {string} name @param {string} path */
+function remove(name, path) {
+  const effect = `This deletes the offsets, queue settings and open jobs of ${name}. Its topics keep their records. A consumer or worker that returns starts as a new group.`;
+  confirmation('Delete the group', effect, async () => {
+    await change('DELETE', path);
+    location.hash = '#/groups';
   });
 }
 
@@ -110,8 +127,9 @@ function resetter(name, path) {
   const ask = form(
     'Preview',
     async (given) => {
-      const [to, topic] = [given('to').trim(), given('topic').trim()];
-      wanted = { to: /^\d+$/.test(to) ? Number(to) : to, ...(topic && { topic }) };
+      const [to, topic, partition] = [given('to').trim(), given('topic').trim(), given('partition')];
+      if (partition && !topic) throw new Error('Enter the topic of the partition.');
+      wanted = { to: /^\d+$/.test(to) ? Number(to) : to, ...(topic && { topic }), ...(partition && { partitions: [Number(partition)] }) };
       /** @type {{ partitions: Moved[] }} */
       const { partitions } = await send(true);
       const rows = partitions.map(({ topic, partition, before, next_offset: next }) => {
@@ -125,6 +143,7 @@ function resetter(name, path) {
     },
     labelled('Reset to', input('to', { value: 'earliest', required: true }), 'earliest, latest, an offset or a time: 2026-05-01T14:30:00Z'),
     labelled('Topic', input('topic', { placeholder: 'all topics of this group' })),
+    labelled('Partition', input('partition', { type: 'number', min: 0, placeholder: 'all partitions' })),
   );
   sure.hidden = true;
   ask.addEventListener('input', () => (sure.hidden = true));

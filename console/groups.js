@@ -14,14 +14,20 @@ export const INCOMPLETE = 'Some groups may be missing: a broker that coordinates
 export const lagOf = ({ partitions }) => partitions.reduce((sum, { lag }) => sum + (lag ?? NaN), 0);
 
 /** @param {GroupRow} group @returns {Told} */
-function state({ members, lag, paused, rebalancing, stuck, dead_letters: dead }) {
+function state({ kind, members, lag, paused, rebalancing, stuck, dead_letters: dead }) {
   if (paused) return PAUSED;
   if (rebalancing) return REBALANCING;
   if (stuck) return { text: `no consumer for ${stuck}`, kind: 'bad' };
   if (lag === null) return { text: 'leader unreachable', kind: 'bad' };
   if (dead) return { text: counted(dead, 'dead letter'), kind: 'warn' };
   if (lag) return { text: 'behind', kind: 'warn' };
-  return members ? { text: 'up to date', kind: 'good' } : { text: 'no members', kind: 'quiet' };
+  return members || kind === 'queue' ? { text: 'up to date', kind: 'good' } : { text: 'no members', kind: 'quiet' };
+}
+
+/** A queue's workers are not members, so it shows their jobs. @param {GroupRow} group @returns {Cell[]} */
+function readers({ kind, members, in_flight: jobs = 0 }) {
+  const names = { consumer: 'consumers', queue: 'work queue', both: 'consumers, work queue' };
+  return [kind && names[kind], kind === 'queue' ? { text: `${counted(jobs, 'job')} in flight`, sort: jobs } : members];
 }
 
 /** @param {GroupRow} group */
@@ -44,10 +50,10 @@ const none = (topic) => (text) => (text ? empty(`No group matches “${text}”.
 export const groups = (main, signal) =>
   list(main, signal, {
     title: 'Groups',
-    columns: ['Group', '#Members', '#Lag', 'Trend', 'State'],
-    sortedBy: 2,
+    columns: ['Group', 'Kind', '#Members', '#Lag', 'Trend', 'State'],
+    sortedBy: 3,
     none: none('demo-topic'),
-    load: () => load('ui/groups', signal, (group) => [link(group), group.members, group.lag, trend(group), state(group)]),
+    load: () => load('ui/groups', signal, (group) => [link(group), ...readers(group), group.lag, trend(group), state(group)]),
   });
 
 /** Shows a topic's groups with their lag in it. There is no trend, because the history covers all of a group's topics. @type {(place: HTMLElement, signal: AbortSignal, topic: string) => void} */
@@ -55,8 +61,8 @@ export const groupsOf = (place, signal, topic) =>
   list(place, signal, {
     title: 'Groups',
     isTab: true,
-    columns: ['Group', '#Members', '#Lag', 'State'],
-    sortedBy: 2,
+    columns: ['Group', 'Kind', '#Members', '#Lag', 'State'],
+    sortedBy: 3,
     none: none(topic),
-    load: () => load(`ui/groups?${new URLSearchParams({ topic })}`, signal, (group) => [link(group), group.members, group.lag, state(group)]),
+    load: () => load(`ui/groups?${new URLSearchParams({ topic })}`, signal, (group) => [link(group), ...readers(group), group.lag, state(group)]),
   });

@@ -20,7 +20,7 @@ export function keyHistory({ name }, signal) {
         path: () => path,
         member: 'records',
         isBackward: true,
-        row: ({ partition, offset, ts_ms: at }, text) => [`${partition}:${offset}`, { text: clock(at, true), sort: at }, ...preview(`Record ${partition}:${offset}`, text, at)],
+        row: ({ partition, offset, ts_ms: at }, text) => [`${partition}:${offset}`, { text: clock(at, true), sort: at }, ...preview(`Record ${partition}:${offset}`, text, at, name)],
       });
       put(found, list.element);
     },

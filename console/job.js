@@ -39,7 +39,7 @@ export function lookUpJob(queue, signal, first) {
 
     const isOver = job.cancelled || job.state === 'finished' || job.state === 'removed';
     const action = queue.may.manage && !isOver && h('div.row', button('Cancel…', { class: 'bad', onclick: () => confirmCancel(place) }));
-    const record = job.record && h('div.found', whole({ text: members(text).record, at: job.record.ts_ms }));
+    const record = job.record && h('div.found', whole({ text: members(text).record, at: job.record.ts_ms }, queue.topic));
     put(found, facts(job), action, record);
   }
 

@@ -22,7 +22,7 @@ export function lookup({ name }, signal) {
       const path = `topics/${name}/keys/${encoded(given('key'), given('hex') !== '')}?key_encoding=base64`;
       const text = await (await look(path, signal, undefined, SLOW_MS)).text();
       const { partition, offset, ts_ms: at } = JSON.parse(text);
-      put(found, h('div.found', whole({ text, at })));
+      put(found, h('div.found', whole({ text, at }, name)));
       return `Found at ${partition}:${offset}.`;
     },
     labelled('Key', input('key', { id: 'search', required: true }), 'Shows the newest record with exactly this key.'),

@@ -70,7 +70,7 @@ export function scan({ id, name }, { filter, from, partition: only }) {
   /** @param {ScanRange} range @param {number} limit @param {AbortSignal} signal */
   async function advance(range, limit, signal) {
     const { end = 0 } = range;
-    const { records, next } = await request(range, { ...filter, from: String(range.next), max_records: String(limit) }, signal);
+    const { records, next } = await request(range, { from: String(range.next), max_records: String(limit) }, signal, filter);
 
     range.stalls = next > range.next ? 0 : range.stalls + 1;
     range.next = Math.min(Math.max(next, range.next), end);
@@ -78,9 +78,10 @@ export function scan({ id, name }, { filter, from, partition: only }) {
     return records.filter(({ offset }) => offset < end);
   }
 
-  /** @param {ScanRange} range @param {Record<string, string>} parameters @param {AbortSignal} signal */
-  async function request({ partition }, parameters, signal) {
+  /** @param {ScanRange} range @param {Record<string, string>} parameters @param {AbortSignal} signal @param {Search['filter']} conditions */
+  async function request({ partition }, parameters, signal, conditions = []) {
     const query = new URLSearchParams({ ...parameters, partition: String(partition), max_bytes: String(RESPONSE_BYTES_MAX) });
+    for (const [parameter, text] of conditions) query.append(parameter, text);
     const response = await look(`topics/${name}/records?${query}`, signal, { accept: 'application/x-ndjson' }, SLOW_MS);
     const text = await response.text();
     signal.throwIfAborted();

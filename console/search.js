@@ -1,4 +1,4 @@
-// The search of a whole topic by key and header: its form, its progress and its matches.
+// The search of a whole topic by key, header and value: its form, its progress and its matches.
 
 import { button, h, put, say } from './dom.js';
 import { form, input, labelled, showWarnings } from './form.js';
@@ -24,6 +24,8 @@ export function search(topic, signal) {
     labelled('Key', input('key', { id: 'search' }), 'Case-sensitive.'),
     labelled('Match', comparison),
     labelled('Header condition', input('header', { placeholder: 'kind=order' }), 'NAME=TEXT, or NAME^=PREFIX.'),
+    labelled('Value', input('value'), 'Text that the value contains. Case-sensitive.'),
+    labelled('JSON field', input('pointer', { placeholder: '/customer/id' }), 'If set, this field must equal the text.'),
     partitions > 1 && labelled('Partition', input('partition', { type: 'number', min: 0, max: partitions - 1, placeholder: 'all' })),
     labelled('Start', input('from', { placeholder: 'first record' }), 'An offset or a time, such as 14:30.'),
   );
@@ -33,30 +35,32 @@ export function search(topic, signal) {
       const wanted = parse(given);
       replaced.abort();
       replaced = new AbortController();
-      put(place, results(scan(topic, wanted), AbortSignal.any([signal, replaced.signal])));
+      put(place, results(name, scan(topic, wanted), AbortSignal.any([signal, replaced.signal])));
     },
     fields,
   );
 
-  const scope = h('p.quiet', 'Brokers search the whole topic by key and header. To find text in values, ', h('a', { href: `#/topics/${name}/` }, 'filter the loaded records'), '.');
-  return h('section.search', scope, ask, place);
+  return h('section.search', h('p.quiet', 'Brokers search the whole topic. A record must meet all conditions.'), ask, place);
 }
 
 /** Reads the form. Brokers check the condition. @param {(name: string) => string} given @returns {Search} */
 function parse(given) {
   const [key, header, from, partition] = [given('key'), given('header').trim(), given('from').trim(), given('partition')];
-  if (!key && !header) throw new Error('Enter a key, a header condition, or both.');
+  const [value, pointer] = [given('value'), given('pointer').trim()];
+  if (!key && !header && !value) throw new Error('Enter a key, a header condition or a value.');
+  if (pointer && !value) throw new Error('Enter the value that the JSON field must have.');
 
   /** @type {Search['filter']} */
-  const filter = {};
-  if (key) filter[given('comparison')] = key;
-  if (header) filter.filter = header.startsWith('header:') ? header : `header:${header}`;
+  const filter = [];
+  if (key) filter.push([given('comparison'), key]);
+  if (header) filter.push(['filter', header.startsWith('header:') ? header : `header:${header}`]);
+  if (value) filter.push(['filter', pointer ? `value:${pointer}=${value}` : `value*=${value}`]);
   return { filter, from: from && start(from), partition: partition ? Number(partition) : undefined };
 }
 
-/** Runs a scan, and shows its progress and one page of its matches. @param {ReturnType<typeof scan>} scanner @param {AbortSignal} signal */
-function results(scanner, signal) {
-  const page = matches();
+/** Runs a scan, and shows its progress and one page of its matches. @param {string} topic @param {ReturnType<typeof scan>} scanner @param {AbortSignal} signal */
+function results(topic, scanner, signal) {
+  const page = matches(topic);
   const [bar, scanned] = [h('progress', { 'aria-label': 'Offsets scanned' }), h('span.quiet')];
   const [state, warnings] = [h('p', { role: 'status', tabindex: -1 }), h('div.warnings', { role: 'status' })];
   /** Set while the scan runs. @type {AbortController | undefined} */
@@ -135,8 +139,8 @@ function describeFailures(failed) {
   return others ? [...texts, `${counted(others, 'more partition')} could not be searched.`] : texts;
 }
 
-/** One page of matches. A full page stays until there is a match for the next. */
-function matches() {
+/** One page of matches. A full page stays until there is a match for the next. @param {string} topic */
+function matches(topic) {
   const [shown, range] = [table('Matches', ['Offset', 'Time', '*Key', '*Value'], true), h('p.quiet')];
   const element = h('div.pager', { hidden: true }, shown.element, range);
   /** @type {Cell[][]} */
@@ -152,7 +156,7 @@ function matches() {
 
     for (const { partition, offset, at, text } of records) {
       const place = `${partition}:${offset}`;
-      rows.push([place, { text: clock(at, true), sort: at }, ...preview(`Record ${place}`, text, at)]);
+      rows.push([place, { text: clock(at, true), sort: at }, ...preview(`Record ${place}`, text, at, topic)]);
       size += text.length;
     }
     total += records.length;

@@ -4,6 +4,7 @@ import { change } from './api.js';
 import { button, h } from './dom.js';
 import { dialog, form, input, labelled, showWarnings } from './form.js';
 import { purge } from './purge.js';
+import { valueSettings } from './validation.js';
 
 /** Name, label, and what to know of each number. */
 const FIELDS = [
@@ -21,14 +22,16 @@ const CHECKBOXES = [
 ];
 
 /** @param {Topic} topic @param {boolean} mayManage */
-export function settings({ name, config, partition_count: partitions }, mayManage) {
+export function settings(topic, mayManage) {
+  const { name, config, partition_count: partitions } = topic;
   /** @type {Record<string, any>} */
   const now = { index_keys: false, unclean_election: false, ...config, partitions };
   const fields = FIELDS.map(([field, label, hint]) => labelled(label, input(field, { type: 'number', min: 1, value: now[field], required: !hint.startsWith('Empty') }), hint));
   const checkboxes = CHECKBOXES.map(([field, label]) => h('label.check', input(field, { type: 'checkbox', checked: now[field] }), label));
   let groupsText = (config.retention_groups ?? []).join(', ');
   const groups = labelled('Retention groups', input('retention_groups', { value: groupsText }), 'Comma-separated. A record is deleted once all have finished it, instead of by age.');
-  const controls = [h('div.fields', ...fields, groups), ...checkboxes];
+  const values = valueSettings(topic);
+  const controls = [h('div.fields', ...fields, groups), ...checkboxes, ...values.controls];
   if (!mayManage) return h('fieldset.narrow', { disabled: true }, ...controls);
   const warnings = h('div.warnings', { role: 'status' });
   const save = form(
@@ -39,8 +42,10 @@ export function settings({ name, config, partition_count: partitions }, mayManag
       const wanted = Object.fromEntries(all.filter(([field, value]) => value !== (now[String(field)] ?? null)));
       const typed = given('retention_groups');
       if (typed !== groupsText) wanted.retention_groups = typed.split(',').map((group) => group.trim()).filter(Boolean);
-      if (!Object.keys(wanted).length) return 'Nothing to change.';
-      const saved = await change('PATCH', `admin/topics/${name}`, wanted);
+      const changes = [...Object.entries(wanted).map(([field, value]) => [field, JSON.stringify(value)]), ...values.changes(given)];
+      if (!changes.length) return 'Nothing to change.';
+      const saved = await change('PATCH', `admin/topics/${name}`, `{${changes.map(([field, json]) => `"${field}":${json}`)}}`);
+      values.markSaved(given);
       Object.assign(now, wanted);
       groupsText = typed;
       showWarnings(warnings, saved.warnings);

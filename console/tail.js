@@ -31,7 +31,7 @@ export function tail({ name, partition_count: partitions }, signal, mayPublish) 
   const jump = h('form.row', from, h('button', 'Go'));
   const search = input('search', { type: 'search', id: 'search', placeholder: 'Filter loaded records', 'aria-describedby': 'scope' });
   const loaded = h('span');
-  const scope = h('p.quiet', { id: 'scope', hidden: true }, 'This filter covers only the ', loaded, '. You can also ', h('a', { href: `#/topics/${name}/search` }, 'search the whole topic'), ' by key and header.');
+  const scope = h('p.quiet', { id: 'scope', hidden: true }, 'This filter covers only the ', loaded, '. You can also ', h('a', { href: `#/topics/${name}/search` }, 'search the whole topic'), ' by key, header and value.');
   const pause = button('Pause', { onclick: () => (stop.signal.aborted ? live() : hold()) });
   const more = button('Next', { onclick: () => page(true) });
   const [state, nothing, body] = [h('p.quiet', { role: 'status' }), h('div'), h('tbody')];
@@ -144,7 +144,7 @@ export function tail({ name, partition_count: partitions }, signal, mayPublish) 
     if (!record) return;
     if (!isPage) hold();
     if (row.nextElementSibling?.className === 'opened') row.nextElementSibling.remove();
-    else row.after(h('tr.opened', h('td', { colspan: 4 }, whole(record))));
+    else row.after(h('tr.opened', h('td', { colspan: 4 }, whole(record, name))));
   }
 
   search.addEventListener('input', draw);

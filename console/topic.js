@@ -10,8 +10,10 @@ import { keyHistory } from './history.js';
 import { lookup } from './lookup.js';
 import { describeMode, mirrorProblem, whyReadOnly } from './mirror.js';
 import { publisher } from './publish.js';
+import { read, whole } from './record.js';
 import { search } from './search.js';
 import { settings } from './settings.js';
+import { recordAt } from './share.js';
 import { table } from './table.js';
 import { tail } from './tail.js';
 
@@ -19,7 +21,7 @@ import { tail } from './tail.js';
 const span = ({ partitions }) => partitions.reduce((sum, { high_watermark: end = NaN, log_start: first = 0 }) => sum + end - first, 0);
 
 /** @type {View} */
-export function topic(main, signal, [name, tab = '']) {
+export function topic(main, signal, [name, tab = '', partition, offset]) {
   const [about, warnings, body] = [h('p.quiet'), h('div.warnings'), h('div')];
   const tabs = h('nav.tabs', { 'aria-label': name });
   put(main, title(name), about, warnings, tabs, body);
@@ -48,7 +50,8 @@ export function topic(main, signal, [name, tab = '']) {
       if (chosen === 'groups') groupsOf(body, signal, name);
       if (chosen === 'settings') put(body, settings(seen, may.manage));
       const records = () => (may.read ? tail(seen, signal, may.publish && !whyReadOnly(seen.mirror)) : empty('You may publish to this topic, but not read it.'));
-      if (!chosen) {
+      if (tab === 'record' && may.read) linked(body, name, { partition, offset }, signal);
+      else if (!chosen) {
         const publishing = may.publish ? publisher(seen) : null;
         put(body, publishing ? h('div.two', records(), publishing.element) : records());
         if (publishing) show = publishing.show;
@@ -56,6 +59,16 @@ export function topic(main, signal, [name, tab = '']) {
     }
     show(seen);
   });
+}
+
+/** Shows the record that a link names. @param {HTMLElement} body @param {string} name @param {Record<string, string>} place @param {AbortSignal} signal */
+async function linked(body, name, place, signal) {
+  try {
+    const record = read(await recordAt(name, place, signal));
+    put(body, h('h2', `Record ${record.partition}:${record.offset}`), h('div.found', whole(record, name)));
+  } catch (error) {
+    put(body, empty(/** @type {Error} */ (error).message));
+  }
 }
 
 /** @param {HTMLElement} body @returns {(seen: Topic) => void} */

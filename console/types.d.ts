@@ -191,7 +191,18 @@ type TopicRow = {
   mirror?: Mirror;
 };
 /** A group in `ui/groups`. `stuck` is a partition with lag and no consumer, as `topic/partition`. */
-type GroupRow = { group_id: string; members: number; lag: number | null; paused: boolean; rebalancing: boolean; stuck: string | null; dead_letters?: number };
+type GroupRow = {
+  group_id: string;
+  /** Null for a group without topics, and missing from a broker of an earlier release. */
+  kind?: 'consumer' | 'queue' | 'both' | null;
+  members: number;
+  in_flight?: number;
+  lag: number | null;
+  paused: boolean;
+  rebalancing: boolean;
+  stuck: string | null;
+  dead_letters?: number;
+};
 
 type Position = {
   topic: string;
@@ -258,7 +269,7 @@ type Read = { partition: number; offset: number; at: number; text: string; cells
 type Failure = Error & { status?: number };
 
 /** `filter` holds query parameters. `from` is an offset, `timestamp:<ms>`, or empty for the first record. */
-type Search = { filter: Record<string, string>; from: string; partition?: number };
+type Search = { filter: [string, string][]; from: string; partition?: number };
 /** The offsets `[first, end)` that a search covers in one partition. `end` is missing until a broker reports it. */
 type ScanRange = {
   partition: number;

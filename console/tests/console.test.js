@@ -452,7 +452,7 @@ test('Kafka groups with client-side assignment and with the consumer protocol ap
       await member.commit({ offsets: [{ topic: 'lines', partition: 0, offset: 300n, leaderEpoch: -1 }] });
 
       const page = await open(1, 'groups');
-      await follow(page, page.getByRole('row', { name: `${group} 1 700` }).getByRole('link'));
+      await follow(page, page.getByRole('row', { name: `${group} consumers 1 700` }).getByRole('link'));
       await page.getByText(`1 member · lag 700 · ${kind}`).waitFor();
       await page.getByRole('row', { name: `lines 0 300 1,000 700 ${member.memberId}` }).waitFor();
       await page.getByRole('row', { name: `${member.memberId} lines/0` }).waitFor();

@@ -167,7 +167,7 @@ test('keys, headers and values stay text, and numbers keep their digits', async 
 test('an empty form, an invalid condition and a search without matches are explained', async () => {
   const page = await open();
   await search(page, {});
-  await sees(page, 'Enter a key, a header condition, or both.');
+  await sees(page, 'Enter a key, a header condition or a value.');
   await search(page, { header: 'kind!=order' });
   await sees(page, 'Invalid search: the only operators are = and ^=');
   await search(page, { header: 'kind=unknown' });

@@ -56,12 +56,15 @@ const FILES: &[(&str, &[u8])] = files![
     "selection.js",
     "session.js",
     "settings.js",
+    "share.js",
     "style.css",
     "table.js",
     "tail.js",
     "tenants.js",
     "topic.js",
     "topics.js",
+    "validation.js",
+    "value.js",
 ];
 
 /// A file of the web console, with the values of its HTTP response headers.
