@@ -89,7 +89,8 @@ files_of() {
     python) sources '\.py$' ;;
     javascript) sources '\.[cm]?js$' ;;
     shell) sources '\.sh$|^\.ci/run$' ;;
-    go) sources '\.go$' ;;
+    # scripts/generated-clients.sh checks the program that needs a generated package.
+    go) sources '\.go$' | grep -v '^tests/generated/' ;;
     esac
 }
 
