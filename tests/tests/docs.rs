@@ -324,6 +324,12 @@ async fn the_guide_to_tracing_works() {
     run_document(&cluster, "docs/guides/tracing.md").await;
 }
 
+#[tokio::test]
+async fn the_guide_to_values_works() {
+    let cluster = Cluster::ready(Settings::default()).await;
+    run_document(&cluster, "docs/guides/values.md").await;
+}
+
 /// Creates the project that a guide describes, with the client of this checkout.
 fn rust_project(directory: &Path, guide: &[Block]) {
     let manifest = guide

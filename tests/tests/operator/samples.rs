@@ -162,7 +162,9 @@ async fn every_sample_works_as_it_is_written() {
     let mut workloads = 0;
     for object in &objects {
         let workload = object.pointer("/spec/jobTemplate").unwrap_or(object);
-        if let Some(pod) = workload.pointer("/spec/template/spec") {
+        // The schema registry is a Kafka client, and has no `pubsub` command.
+        let is_registry = object["metadata"]["name"] == "karapace";
+        if !is_registry && let Some(pod) = workload.pointer("/spec/template/spec") {
             check_workload(server, &cluster, object, pod).await;
             workloads += 1;
         }
