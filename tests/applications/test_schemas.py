@@ -6,6 +6,7 @@ import json
 import os
 import random
 import subprocess
+from decimal import Decimal
 
 import httpx
 from confluent_kafka import Producer
@@ -90,6 +91,13 @@ def kafka_verdict(producer, topic, text):
     return errors[0] is None
 
 
+def is_rounding_error(schema, text):
+    """Both other validators divide doubles, and so find that 0.3 is no multiple of 0.1. Brokers divide decimals, as the standard says."""
+    exact_schema, exact_value = (json.loads(it, parse_float=Decimal) for it in (json.dumps(schema), text))
+    verdicts = Draft202012Validator(schema).is_valid(json.loads(text)), Draft202012Validator(exact_schema).is_valid(exact_value)
+    return '"multipleOf": 0.1' in json.dumps(schema) and verdicts[0] != verdicts[1]
+
+
 def test_brokers_agree_with_two_other_validators(broker, client, topic):
     generator = Generator(SEED)
     cases = [generator.case() for _ in range(SCHEMAS)]
@@ -106,7 +114,8 @@ def test_brokers_agree_with_two_other_validators(broker, client, topic):
                 assert kafka_verdict(producer, topic, text) == found, (schema, text)
                 if Draft202012Validator(schema).is_valid(value) == expected:
                     verdicts.append(expected)
-                    differences += [f"{json.dumps(schema)} {text}: {found}"] * (found != expected)
+                    if found != expected and not is_rounding_error(schema, text):
+                        differences.append(f"{json.dumps(schema)} {text}: {found}")
 
     assert not differences, "\n".join(differences)
     assert len(verdicts) >= 1_000
