@@ -12,6 +12,7 @@ use clap::Parser;
 use pubsub_client::peer_auth::PeerSecret;
 use pubsub_core::access::accounts::AccountPolicy;
 use pubsub_core::access::administrators_fault;
+use pubsub_core::control::VERSIONS;
 use pubsub_core::control::rebalance::BalanceMode;
 use pubsub_core::group::transactions::Durations;
 use pubsub_core::ids::BrokerId;
@@ -75,6 +76,14 @@ pub struct Args {
     /// Direct a Kafka consumer to an in-sync replica in the zone that its client.rack names.
     #[arg(long, env = "PUBSUB_KAFKA_FETCH_FROM_ZONE")]
     kafka_fetch_from_zone: bool,
+    /// How long the first rebalance of a Kafka group waits for further members (Kafka's group.initial.rebalance.delay.ms).
+    #[arg(
+        long,
+        env = "PUBSUB_KAFKA_INITIAL_REBALANCE_DELAY_MS",
+        value_name = "MS",
+        default_value_t = 3_000
+    )]
+    kafka_initial_rebalance_delay_ms: u64,
     /// Create a missing topic when a Kafka client that may manage it asks for its metadata.
     #[arg(long, env = "PUBSUB_KAFKA_AUTO_CREATE_TOPICS")]
     kafka_auto_create_topics: bool,
@@ -164,6 +173,10 @@ pub struct Args {
     /// Reject all unencrypted connections, including those between brokers. Every broker must run a version that supports TLS.
     #[arg(long, env = "PUBSUB_TLS_ONLY")]
     tls_only: bool,
+    /// Raise the cluster to this feature level once all brokers support it, even if no feature has requested it. This ends
+    /// rollbacks to releases without that level.
+    #[arg(long, env = "PUBSUB_FEATURE_LEVEL", value_name = "LEVEL", value_parser = clap::value_parser!(u16).range(1..=i64::from(VERSIONS.1)))]
+    feature_level: Option<u16>,
     /// Failure domain of this broker, such as an availability zone. If every broker has a zone, each partition's replicas are
     /// spread across zones.
     #[arg(long, env = "PUBSUB_ZONE")]
@@ -253,6 +266,8 @@ pub struct Config {
     pub kafka_outside_advertised: Option<String>,
     /// Whether leaders direct Kafka consumers to a follower in their zone.
     pub kafka_fetch_from_zone: bool,
+    /// How long the first rebalance of a Kafka group waits for further members.
+    pub kafka_initial_rebalance_delay_ms: u64,
     /// Whether a Kafka client's metadata request creates a missing topic.
     pub kafka_auto_create_topics: bool,
     /// The default number of partitions of a topic that a Kafka client creates.
@@ -300,6 +315,8 @@ pub struct Config {
     pub tls_dir: Option<PathBuf>,
     /// Whether unencrypted connections are rejected.
     pub tls_only: bool,
+    /// The feature level to request at startup.
+    pub feature_level: Option<u16>,
     /// The failure domain of the broker, such as an availability zone.
     pub zone: Option<String>,
     /// The machine that the broker runs on.
@@ -431,6 +448,7 @@ impl Args {
             probe_addr: self.probe_port.map(|port| (self.http_host, port)),
             kafka_addr: self.kafka_port.map(|port| (self.http_host, port)),
             kafka_fetch_from_zone: self.kafka_fetch_from_zone,
+            kafka_initial_rebalance_delay_ms: self.kafka_initial_rebalance_delay_ms,
             kafka_if_free: self.kafka_if_free,
             kafka_auto_create_topics: self.kafka_auto_create_topics,
             kafka_num_partitions: self.kafka_num_partitions,
@@ -469,6 +487,7 @@ impl Args {
                 .tls_dir
                 .filter(|directory| !directory.as_os_str().is_empty()),
             tls_only: self.tls_only,
+            feature_level: self.feature_level,
             zone: zone(self.zone, self.zone_file)?,
             node: self.node.filter(|node| !node.is_empty()),
             preempt: self.preempt,

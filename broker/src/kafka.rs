@@ -80,6 +80,8 @@ pub(crate) struct Kafka {
     default_partitions: u32,
     /// Whether leaders direct consumers to a follower in their zone.
     fetches_from_zone: bool,
+    /// How long a new group's first rebalance waits for further members.
+    initial_rebalance_delay_ms: u64,
 }
 
 impl Kafka {
@@ -91,6 +93,14 @@ impl Kafka {
             auto_creates_topics,
             default_partitions: 1,
             fetches_from_zone: false,
+            initial_rebalance_delay_ms: 0,
+        }
+    }
+
+    pub(crate) fn with_initial_rebalance_delay(self, initial_rebalance_delay_ms: u64) -> Self {
+        Self {
+            initial_rebalance_delay_ms,
+            ..self
         }
     }
 

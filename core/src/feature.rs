@@ -128,6 +128,9 @@ pub enum Feature {
     ValueFormats,
     /// Brokers respond to [`crate::peer::request::ImageVersion`].
     ImageVersions,
+    /// Kafka consumers with standard assignors assign partitions themselves. Coordinators store their
+    /// topics, and take the assignment over when another kind of consumer joins.
+    MemberAssignment,
 }
 
 impl Feature {
@@ -192,6 +195,7 @@ impl Feature {
             | Self::DeclaredGrowth
             | Self::ValueFormats
             | Self::ImageVersions
+            | Self::MemberAssignment
             | Self::ReservedSelectors => 10,
         }
     }

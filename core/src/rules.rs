@@ -121,6 +121,9 @@ pub enum Weakening {
     TrimUncommitted,
     /// A group coordinator accepts offset commits from any sender (`zombie_consumer_commit`).
     FencedCommits,
+    /// A coordinator that takes a group's assignment over does not wait until the members have
+    /// released their partitions (`assigning_members_meet_others`).
+    TakeoverWithoutRelease,
     /// A new group coordinator does not restart the members' session timeouts
     /// (`group_coordinator_failover_steals`).
     SessionsOfBefore,

@@ -360,8 +360,14 @@ impl Broker {
     /// Returns whether the cluster may use a feature. If not, asks the controller to raise the
     /// feature level once all brokers support it.
     pub(crate) fn reaches(&self, feature: Feature) -> bool {
-        let level = feature.level();
-        let reached = self.image().is_some_and(|image| image.has(feature));
+        self.reaches_level(feature.level())
+    }
+
+    /// Like [`Self::reaches`], for all features of a level.
+    pub(crate) fn reaches_level(&self, level: u16) -> bool {
+        let reached = self
+            .image()
+            .is_some_and(|image| image.feature_level >= level);
         let inner = &self.inner;
         // Ask for each feature level only once, because the control task remembers the request.
         if !reached

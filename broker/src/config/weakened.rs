@@ -50,6 +50,7 @@ const SUPPORTED: &[Weakening] = &[
     Weakening::UnprovenRefusal,
     Weakening::TrimUncommitted,
     Weakening::FencedCommits,
+    Weakening::TakeoverWithoutRelease,
     Weakening::SessionsOfBefore,
     Weakening::AnswerBeforeCommit,
     Weakening::KeysTogether,

@@ -371,7 +371,7 @@ fn required_feature(service: &Service, change: &Change) -> Option<Feature> {
         } => service
             .broker
             .image()?
-            .can_reach_balance_level()
+            .can_reach_at_once(Feature::Rebalancing)
             .then_some(Feature::Rebalancing),
         TopicChange::Create { request, .. } => {
             request.compression.map(|_| Feature::TopicCompression)

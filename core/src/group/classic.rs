@@ -1,4 +1,5 @@
-//! One broker's view of the members that use Kafka's classic group protocol.
+//! One broker's view of the members that use Kafka's classic group protocol, in groups whose
+//! partitions the coordinator assigns.
 //!
 //! Such a member joins all its topics at once, has one generation, and learns of changes only by
 //! rejoining. The coordinator, in contrast, keeps a separate membership for each topic, and assigns

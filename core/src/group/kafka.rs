@@ -2,8 +2,8 @@
 //!
 //! | Members | Assigned by | Rules |
 //! |---|---|---|
-//! | Classic protocol, standard assignor | the coordinator | [`super::classic`], at the member's broker |
-//! | Classic protocol, any other assignor | one of the members | `kafka::rebalance` |
+//! | Classic protocol | one of the members | `kafka::rebalance` |
+//! | Classic protocol, beside other kinds of consumer | the coordinator | [`super::classic`], at the member's broker |
 //! | Consumer protocol (KIP-848) | the coordinator | `membership::subscribers` |
 
 pub(super) mod rebalance;
@@ -27,6 +27,15 @@ pub const RANGE: &str = "range";
 
 /// The default assignor of Kafka's new consumer protocol (KIP-848).
 pub const UNIFORM: &str = "uniform";
+
+/// Returns whether the coordinator's assignment may stand in for this assignor's.
+/// `RoundRobinAssigner` is the name that `KafkaJS` uses for round-robin.
+pub fn is_standard_assignor(name: &str) -> bool {
+    matches!(
+        name,
+        RANGE | "roundrobin" | "sticky" | "cooperative-sticky" | "RoundRobinAssigner"
+    )
+}
 
 /// A set of partitions, possibly of different topics.
 pub type Partitions = BTreeSet<(TopicId, u32)>;
@@ -141,6 +150,30 @@ pub struct Join {
     pub session_ms: u64,
     /// How long a rebalance waits for the member, in milliseconds.
     pub rebalance_ms: u64,
+    /// How long a new group's first rebalance waits for further members, in milliseconds. Older
+    /// coordinators ignore it.
+    #[serde(default)]
+    pub initial_delay_ms: u64,
+    /// The subscription of a consumer that can also use the coordinator's assignment. Requires
+    /// `Feature::MemberAssignment`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub topics: Option<Subscriptions>,
+}
+
+impl Join {
+    /// Returns the topics that the member must be able to consume. An assignor that is not a
+    /// standard one may leave subscribed topics out, so its members need none.
+    pub fn required_topics(&self) -> impl Iterator<Item = &str> {
+        let is_standard = is_standard_assignor(&self.profile.assignor);
+        let topics = self.topics.iter().filter(move |_| is_standard).flatten();
+        topics.map(|(name, _)| name.as_str())
+    }
+
+    /// Returns whether the member keeps reading some partitions while it joins.
+    pub fn owns_partitions(&self) -> bool {
+        let mut topics = self.topics.iter().flatten();
+        topics.any(|(_, owned)| !owned.is_empty())
+    }
 }
 
 /// The assignment that a group's leader gives to one member.
@@ -168,6 +201,16 @@ pub struct Generation {
     /// The id of every member, with the metadata that the member provided to the chosen assignor.
     /// Empty in the responses to all members except the group leader.
     pub members: Vec<(ConsumerId, Opaque)>,
+}
+
+/// A successful join.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Joined {
+    /// The coordinator assigns the partitions, so no member becomes the group leader. The fields
+    /// are the generation id and the assignor's name.
+    ByCoordinator(i32, String),
+    /// A member computes the assignment.
+    ByMember(Generation),
 }
 
 /// The topics that a member subscribes to, in Kafka's new consumer protocol (KIP-848).
@@ -253,6 +296,11 @@ pub enum MemberReply {
     Joined(Generation),
     /// The response to `Sync`: the protocol type, the assignor and the member's assignment.
     Synced(String, String, Opaque),
+    /// The response to `Join` from a member that must release its partitions, and join again: a
+    /// generation in which it has none.
+    Revoked(i32, String),
+    /// The response to `Heartbeat` from a member that has [required topics](Join::required_topics).
+    Requires(Vec<String>),
     /// The response to `Subscription`.
     Subscription(Subscription),
     /// The response to `ConsumerHeartbeat`.

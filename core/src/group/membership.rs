@@ -41,6 +41,10 @@ pub(super) struct Membership {
     /// of its topics in every poll, and measuring the group each time would occupy the coordinator.
     #[serde(skip)]
     full_in_epoch: Option<u64>,
+    /// Whether members that assigned the partitions themselves may still be reading them. No
+    /// partition is assigned meanwhile. This is set before each join.
+    #[serde(skip)]
+    pub(super) awaits_release: bool,
 }
 
 /// The state of a Kafka member that is common to all its topics.
@@ -367,7 +371,7 @@ impl Membership {
             self.changed |= member.session_ms != session_ms;
             member.session_ms = session_ms;
         }
-        let (given, moved) = sharing.renew(now, consumer, held, self.epoch);
+        let (given, moved) = sharing.renew(now, consumer, held, self.epoch, self.awaits_release);
         self.changed |= moved;
         Ok(given)
     }
@@ -435,6 +439,9 @@ impl Membership {
     /// a restarted consumer, which would otherwise start with only a part of its share. A static
     /// member replaces its previous process, so it waits for such owners only if it has no partition.
     pub(super) fn is_waiting(&self, consumer: &ConsumerId, topic: TopicId) -> bool {
+        if self.awaits_release {
+            return true;
+        }
         let Some(sharing) = self.topics.get(&topic) else {
             return false;
         };
@@ -559,6 +566,7 @@ impl Sharing {
         consumer: &ConsumerId,
         held: Option<&Held>,
         epoch: u64,
+        awaits_release: bool,
     ) -> (Vec<u32>, bool) {
         let meant = |partition: u32| self.target.get(&partition) == Some(consumer);
         // A request that has an epoch but no list of owned partitions is only a heartbeat. The
@@ -571,7 +579,11 @@ impl Sharing {
             .flat_map(|member| member.assigned.keys().copied())
             .collect();
         let free = (0..self.partitions).filter(|no| meant(*no) && !owned.contains(no));
-        let free: Vec<u32> = if heartbeat { vec![] } else { free.collect() };
+        let free: Vec<u32> = if heartbeat || awaits_release {
+            vec![]
+        } else {
+            free.collect()
+        };
         let member = self.members.get_mut(consumer).expect("it was admitted");
         member.session = MemberSession::new(now, member.timeout_ms());
         member.session.seen_in = epoch;

@@ -5,9 +5,7 @@
 //! for its reply, so the caller receives a value of the matching type. The variants of
 //! [`GroupRequest`], and the operations that they contain, document what each request does.
 
-use super::kafka::{
-    self, Assigned, Generation, Heartbeat, Opaque, Partitions, Share, Subscription,
-};
+use super::kafka::{self, Assigned, Heartbeat, Opaque, Partitions, Share, Subscription};
 use super::mirrored::MirrorEdit;
 use super::redrive::{self, Discards, Excluded, Intent, LedgerId, Marks, Plan, TooManyRanges};
 use super::transactions::{self, Description, Participants, TransactionalId};
@@ -389,13 +387,13 @@ pub fn reinstate_dead_letters(
 
 /// Joins a Kafka group in which one of the members computes the assignment. Returns `None` while
 /// the rebalance waits for other members.
-pub fn join_to_assign(group: GroupId, join: kafka::Join) -> Request<Option<Generation>> {
+pub fn join_to_assign(group: GroupId, join: kafka::Join) -> Request<Option<kafka::Joined>> {
     let operation = kafka::Operation::Join(join);
     Request::new(GroupRequest::Kafka { group, operation }, generation)
 }
 
 /// Polls for the result of [`join_to_assign`].
-pub fn await_join(group: GroupId, member: ConsumerId) -> Request<Option<Generation>> {
+pub fn await_join(group: GroupId, member: ConsumerId) -> Request<Option<kafka::Joined>> {
     let operation = kafka::Operation::AwaitJoin(member);
     Request::new(GroupRequest::Kafka { group, operation }, generation)
 }
@@ -423,10 +421,17 @@ pub fn sync(
 }
 
 /// Renews the session of a member of a Kafka group in which one of the members computes the
-/// assignment.
-pub fn heartbeat(group: GroupId, member: ConsumerId, generation: i32) -> Request<()> {
+/// assignment. Returns the member's [required topics](kafka::Join::required_topics).
+pub fn heartbeat(group: GroupId, member: ConsumerId, generation: i32) -> Request<Vec<String>> {
     let operation = kafka::Operation::Heartbeat(member, generation);
-    Request::new(GroupRequest::Kafka { group, operation }, kafka_done)
+    Request::new(
+        GroupRequest::Kafka { group, operation },
+        |reply| match kafka_outcome(reply)? {
+            kafka::MemberReply::Requires(topics) => Some(topics),
+            kafka::MemberReply::Done => Some(Vec::new()),
+            _ => None,
+        },
+    )
 }
 
 /// Removes a Kafka member of any protocol.
@@ -602,9 +607,12 @@ fn kafka_done(reply: GroupReply) -> Option<()> {
     (kafka_outcome(reply)? == kafka::MemberReply::Done).then_some(())
 }
 
-fn generation(reply: GroupReply) -> Option<Option<Generation>> {
+fn generation(reply: GroupReply) -> Option<Option<kafka::Joined>> {
     match kafka_outcome(reply)? {
-        kafka::MemberReply::Joined(generation) => Some(Some(generation)),
+        kafka::MemberReply::Joined(generation) => Some(Some(kafka::Joined::ByMember(generation))),
+        kafka::MemberReply::Revoked(number, assignor) => {
+            Some(Some(kafka::Joined::ByCoordinator(number, assignor)))
+        }
         kafka::MemberReply::Pending => Some(None),
         _ => None,
     }

@@ -9,22 +9,15 @@ use super::Code;
 use super::answers::Node;
 use super::codec::{Malformed, Reader, Writer};
 use super::repeats;
-use crate::group::kafka::{CONSUMER, Generation, Opaque, RANGE, Subscriptions, split};
+use crate::group::kafka::{CONSUMER, Joined, Opaque, Subscriptions, is_standard_assignor, split};
 use crate::limits::{GROUP_NAME_BYTES_MAX, PARTITIONS_MAX};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// The names of the assignors for which the coordinator computes the assignment, instead of leaving
-/// that to the group leader. `RoundRobinAssigner` is the name that `KafkaJS` uses for round-robin.
-const STANDARD_ASSIGNORS: [&str; 5] = [
-    RANGE,
-    "roundrobin",
-    "sticky",
-    "cooperative-sticky",
-    "RoundRobinAssigner",
-];
 /// The maximum number of assignors that one member can list. Any further assignors are ignored.
 const ASSIGNORS_MAX: usize = 32;
+/// Empty instead of null, which `@platformatic/kafka` cannot parse.
+const NO_USER_DATA: &[Bytes] = &[];
 
 /// Topic names, each with its partitions and a value for each partition.
 pub type Places<T> = Vec<(String, Vec<(i32, T)>)>;
@@ -98,7 +91,10 @@ impl<'a> FindCoordinator<'a> {
 
 /// Parses the subscription metadata that a consumer sends with each assignor in a JoinGroup
 /// request. Client libraries in all languages use this standard format.
-fn subscriptions(bytes: &[u8]) -> Result<Subscriptions, Malformed> {
+///
+/// # Errors
+/// Returns [`Malformed`] if the metadata has another format.
+pub fn subscriptions(bytes: &[u8]) -> Result<Subscriptions, Malformed> {
     let mut from = Reader::new(bytes, false);
     let version = from.i16()?;
     let topics = repeats::unique(from.list(Reader::string)?.unwrap_or_default());
@@ -135,7 +131,7 @@ fn subscription(topics: &[&str]) -> Bytes {
     let mut to = Writer::bare();
     to.i16(0)
         .list(topics, |to, topic| _ = to.string(topic))
-        .no_list();
+        .bytes(NO_USER_DATA);
     to.into_bytes()
 }
 
@@ -217,11 +213,10 @@ impl<'a> JoinGroup<'a> {
         })
     }
 
-    /// Returns whether the member's preferred assignor is one that the coordinator runs itself.
-    pub fn is_standard(&self) -> bool {
+    fn is_standard(&self) -> bool {
         self.protocols
             .first()
-            .is_some_and(|(name, _)| STANDARD_ASSIGNORS.contains(name))
+            .is_some_and(|(name, _)| is_standard_assignor(name))
     }
 
     /// Returns the member's subscription. Returns `None` if the member cannot use an assignment
@@ -240,16 +235,6 @@ impl<'a> JoinGroup<'a> {
             read => read,
         }
     }
-}
-
-/// A successful join.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Joined {
-    /// The coordinator assigns the partitions, so no member becomes the group leader. The fields
-    /// are the generation id and the assignor's name.
-    ByCoordinator(i32, String),
-    /// A member computes the assignment.
-    ByMember(Generation),
 }
 
 /// Writes a JoinGroup response. On success, `joined` holds the group's protocol type and the result
@@ -387,7 +372,7 @@ pub fn assignment(assigned: &[(String, Vec<i32>)]) -> Bytes {
             to.i32(*partition);
         });
     });
-    to.no_list();
+    to.bytes(NO_USER_DATA);
     to.into_bytes()
 }
 

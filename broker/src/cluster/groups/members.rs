@@ -52,6 +52,10 @@ impl Members {
             .await
     }
 
+    pub(crate) async fn knows(&self, member: MemberId) -> bool {
+        self.assignment(member, 0).await != Err(MemberError::Unknown)
+    }
+
     pub(crate) async fn request(&self, request: Request) -> Result<Reply, MemberError> {
         self.request_with(request, true).await
     }

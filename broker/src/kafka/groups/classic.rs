@@ -1,25 +1,16 @@
 //! Kafka's classic group protocol.
-//!
-//! If the members use Kafka's standard assignors, the coordinator assigns the partitions itself, so
-//! that HTTP consumers can join the same group. In that case no member becomes the group leader,
-//! and a member rejoins only if its assignment changes.
-//!
-//! If the members use any other assignor, one of the members assigns the partitions, as in Kafka.
 
 use super::super::{Begun, Conversation, deferred, now};
 use super::{member, member_code, outcome};
-use crate::service::Service;
-use crate::service::context::Context;
 use crate::service::groups::members;
-use crate::service::groups::members::rebalance::{await_share, join_to_assign};
-use crate::service::groups::members::{Member, Refused, await_kafka_groups, has_kafka_groups};
-use pubsub_core::group::GroupError;
+use crate::service::groups::members::rebalance::await_share;
+use crate::service::groups::members::{Member, Refused, has_kafka_groups};
 use pubsub_core::group::classic::MemberError;
-use pubsub_core::group::kafka::{CONSUMER, Join, Opaque, Subscriptions, new_member_id};
+use pubsub_core::group::kafka::{CONSUMER, Join, Opaque, new_member_id};
 use pubsub_core::ids::ConsumerId;
 use pubsub_core::kafka::Code;
 use pubsub_core::kafka::codec::{Reader, Writer};
-use pubsub_core::kafka::groups::{self, JoinGroup, Joined, SyncGroup};
+use pubsub_core::kafka::groups::{self, JoinGroup, SyncGroup};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -79,9 +70,9 @@ impl Conversation {
             protocols: protocols.collect(),
             session_ms: asked.session_ms,
             rebalance_ms: asked.rebalance_ms,
+            initial_delay_ms: self.kafka.initial_rebalance_delay_ms,
+            topics: asked.subscription()?,
         };
-        let topics = asked.subscription()?;
-        let is_standard = asked.is_standard();
         let (service, cx) = self.caller();
         let state = Arc::clone(&self.member);
         let group = asked.group.to_owned();
@@ -89,7 +80,7 @@ impl Conversation {
         Ok(deferred(async move {
             let id = join.profile.id.clone();
             let kind = join.kind.clone();
-            match join_either(&service, &cx, &group, join, topics, is_standard).await {
+            match members::join(&service, &cx, &group, join).await {
                 Ok(joined) => {
                     state.issued().take_if(|issued| *issued == id);
                     groups::join_group(&mut to, v, Ok((&kind, &joined)), id.as_str());
@@ -199,38 +190,5 @@ impl Conversation {
             groups::left(&mut to, v, code, &left);
             to
         }))
-    }
-}
-
-/// Joins a group. Partitions are assigned either by the coordinator or by a member, and the joining
-/// member's assignor selects between these two modes. A group that already has members keeps its
-/// mode, if the joining member supports it.
-async fn join_either(
-    service: &Service,
-    cx: &Context,
-    group: &str,
-    join: Join,
-    topics: Option<Subscriptions>,
-    is_standard: bool,
-) -> Result<Joined, Refused> {
-    let by_member = async || {
-        join_to_assign(service, cx, group, join.clone())
-            .await
-            .map(Joined::ByMember)
-    };
-    let Some(topics) = topics else {
-        return by_member().await;
-    };
-    if !is_standard && await_kafka_groups(service).await {
-        match by_member().await {
-            Err(Refused::Member(MemberError::Coordinator(GroupError::Polls))) => {}
-            joined => return joined,
-        }
-    }
-    match members::join(service, cx, group, &join, topics).await {
-        Err(Refused::Member(MemberError::Coordinator(GroupError::ClientAssigned))) => {
-            by_member().await
-        }
-        joined => joined.map(|number| Joined::ByCoordinator(number, join.profile.assignor.clone())),
     }
 }

@@ -22,14 +22,16 @@ use pubsub_core::group::classic::{
     Assignment, MemberError, MemberId, Options, Reply, Request, Subscribed,
 };
 use pubsub_core::group::coordinator::partition_of;
-use pubsub_core::group::kafka::{Annotation, Join, OFFSET_METADATA_BYTES_MAX, Subscriptions};
+use pubsub_core::group::kafka::{
+    Annotation, Join, Joined, OFFSET_METADATA_BYTES_MAX, Subscriptions, is_standard_assignor,
+};
 use pubsub_core::group::transactions::InTransaction;
 use pubsub_core::group::{GroupError, Reader, requests};
 use pubsub_core::ids::{BrokerId, ConsumerId, GroupId, TopicName, TopicPartition};
 use pubsub_core::limits::GROUP_SESSION_MS_MAX;
 use pubsub_core::peer::Start;
 use pubsub_core::wire::error::ProblemCode;
-use rebalance::PAUSES;
+use rebalance::{PAUSES, join_to_assign};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -187,12 +189,48 @@ fn subscribed_topic(service: &Service, cx: &Context, name: &str) -> Result<Optio
     }
 }
 
+/// Adds a classic member to a group. One of the members assigns the partitions, unless the
+/// coordinator does so for this group.
+pub(crate) async fn join(
+    service: &Service,
+    cx: &Context,
+    group: &str,
+    mut join: Join,
+) -> Result<Joined, Refused> {
+    authorized_group(cx, group)?;
+    let Some(topics) = join.topics.clone() else {
+        return join_to_assign(service, cx, group, join).await;
+    };
+
+    let mut may_assign = service.adopts(Feature::MemberAssignment).await;
+    if !may_assign {
+        // An older coordinator cannot take over, so a standard assignor must leave the group open
+        // to other kinds of consumer from the start.
+        join.topics = None;
+        may_assign =
+            !is_standard_assignor(&join.profile.assignor) && await_kafka_groups(service).await;
+    }
+    if may_assign {
+        match join_to_assign(service, cx, group, join.clone()).await {
+            Err(Refused::Member(MemberError::Coordinator(GroupError::Polls))) => {}
+            joined => return joined,
+        }
+    }
+
+    match join_to_be_assigned(service, cx, group, &join, topics).await {
+        Err(Refused::Member(MemberError::Coordinator(GroupError::ClientAssigned))) => {
+            join_to_assign(service, cx, group, join).await
+        }
+        joined => joined.map(|number| Joined::ByCoordinator(number, join.profile.assignor)),
+    }
+}
+
 /// Adds a member to a group, and returns the member's new generation. The coordinator assigns
 /// the partitions. Subscribed topics that do not exist are left out of the assignment.
 ///
 /// While the assignment depends on other members, the response is held as in Kafka, for at most
 /// the member's rebalance timeout. Repeating the join keeps the member's session alive.
-pub(crate) async fn join(
+async fn join_to_be_assigned(
     service: &Service,
     cx: &Context,
     group: &str,
@@ -295,7 +333,8 @@ pub(crate) async fn heartbeat(
         Err(MemberError::Unknown) if has_kafka_groups(service) => {
             let heartbeat = |group| requests::heartbeat(group, id.1, generation);
             let outcome = coordinate(service, cx, &member.group, heartbeat).await;
-            return outcome.map_err(Refused::rejoin_if_assigned_to);
+            let required = outcome.map_err(Refused::rejoin_if_assigned_to)?;
+            return may_keep_topics(cx, required.iter().map(String::as_str));
         }
         Err(_) => Vec::new(),
     };
@@ -324,8 +363,7 @@ pub(crate) async fn heartbeat(
 pub(crate) async fn leave(service: &Service, cx: &Context, member: &Member) -> Result<(), Refused> {
     let id = member.authorized(cx)?;
     if has_kafka_groups(service) {
-        let is_known_here =
-            service.members.assignment(id.clone(), 0).await != Err(MemberError::Unknown);
+        let is_known_here = service.members.knows(id.clone()).await;
         match coordinate(service, cx, &member.group, |group| {
             requests::remove_member(group, id.1.clone())
         })
@@ -469,8 +507,14 @@ pub(in crate::service) fn authorized_group(cx: &Context, group: &str) -> Result<
 /// Checks that the member may still read all its assigned topics. If not, returns an error that
 /// makes the member rejoin. The join request then fails with the authorization error.
 fn may_keep(cx: &Context, assignment: &Assignment) -> Result<(), Refused> {
-    let mut topics = assignment.topics.iter();
+    may_keep_topics(cx, assignment.topics.iter().map(|(name, _)| name.as_str()))
+}
+
+fn may_keep_topics<'a>(
+    cx: &Context,
+    mut topics: impl Iterator<Item = &'a str>,
+) -> Result<(), Refused> {
     topics
-        .try_for_each(|(name, _)| cx.may_consume(name.as_str(), None))
+        .try_for_each(|name| cx.may_consume(name, None))
         .map_err(|_| MemberError::Rejoin.into())
 }

@@ -29,6 +29,16 @@ impl Service {
         self.reaches(feature)
     }
 
+    /// Returns whether to use a feature that only improves what older releases did too. Unchanged
+    /// programs must not end the chance of a rollback, so only a cluster that was never upgraded
+    /// raises its level for that.
+    pub(crate) async fn adopts(&self, feature: Feature) -> bool {
+        let is_possible = |image: &Image| image.has(feature) || image.can_reach_at_once(feature);
+        self.current_image()
+            .is_some_and(|image| is_possible(&image))
+            && self.await_level(feature, Instant::now() + LEVEL_WAIT).await
+    }
+
     /// Waits for the feature level of `feature` as [`Service::await_level`] does, but fails if the
     /// level is not reached.
     ///

@@ -70,12 +70,12 @@ impl Image {
         }
     }
 
-    /// Returns whether the cluster's feature level can be raised to `Feature::Rebalancing`
+    /// Returns whether the cluster's feature level can be raised to that of `feature`
     /// immediately. All brokers must be alive and support that level. No broker may ever have been
     /// upgraded, because raising the level would prevent a rollback of that upgrade.
-    pub fn can_reach_balance_level(&self) -> bool {
+    pub fn can_reach_at_once(&self, feature: Feature) -> bool {
         self.brokers.iter().all(|(id, entry)| {
-            self.is_alive(*id) && entry.was_never_upgraded() && entry.supports(Feature::Rebalancing)
+            self.is_alive(*id) && entry.was_never_upgraded() && entry.supports(feature)
         })
     }
 }

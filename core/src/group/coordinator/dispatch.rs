@@ -561,10 +561,9 @@ impl Groups {
             Operation::Sync(id, generation, shares) => {
                 self.members.sync(now, group, &id, generation, shares)
             }
-            Operation::Heartbeat(id, generation) => self
-                .members
-                .heartbeat(now, group, &id, generation)
-                .map(done),
+            Operation::Heartbeat(id, generation) => {
+                self.members.heartbeat(now, group, &id, generation)
+            }
             Operation::Leave(id) => self.members.remove(now, group, &id).map(done),
             Operation::Subscription(id) => Ok(MemberReply::Subscription(
                 self.members.subscription(group, &id),
@@ -587,20 +586,28 @@ impl Groups {
         group: &GroupId,
         join: kafka::Join,
     ) -> Result<kafka::MemberReply, GroupError> {
-        if self.members.is_coordinator_assigned(group) {
-            return Err(GroupError::Polls);
-        }
-        // A member that assigns partitions itself does not report its topics to the coordinator.
-        // The coordinator therefore cannot check whether the group uses one of those topics as a
-        // work queue. Reject the member if the group has an active work queue on any topic.
-        if self.work.is_in_use(group, None) {
-            return Err(GroupError::Works);
-        }
-        if self.work.is_paused(group) {
-            return Err(GroupError::Paused);
-        }
         self.share_groups.admit_consumer(group)?;
+        let subscribed = join.topics.iter().flatten();
+        for topic in subscribed.filter_map(|(name, _)| self.topic_named(name)) {
+            self.work.admit_consumer(group, topic)?;
+        }
+
+        // A member that does not report its topics may assign any, so the group must have no work
+        // queue. If the coordinator assigns, it checks the topics in a later request.
+        if join.topics.is_none() && !self.members.groups.contains_key(group) {
+            if self.work.is_in_use(group, None) {
+                return Err(GroupError::Works);
+            }
+            if self.work.is_paused(group) {
+                return Err(GroupError::Paused);
+            }
+        }
         self.members.join_to_assign(now, group, join)
+    }
+
+    pub(super) fn topic_named(&self, name: &str) -> Option<TopicId> {
+        let (id, _) = self.image.as_ref()?.topic_by_name(&name.try_into().ok()?)?;
+        Some(id)
     }
 
     fn consumer_heartbeat(
@@ -609,9 +616,6 @@ impl Groups {
         group: &GroupId,
         mut heartbeat: Heartbeat,
     ) -> Result<kafka::MemberReply, GroupError> {
-        if self.members.is_client_assigned(group) {
-            return Err(GroupError::ClientAssigned);
-        }
         self.share_groups.admit_consumer(group)?;
 
         // Remove deleted topics from the subscription. The broker that forwarded this heartbeat may

@@ -3,6 +3,7 @@
 
 use super::round::Round;
 use crate::Mono;
+use crate::control::image::Image;
 use crate::group::kafka::{
     Heartbeat, Join, MemberReply, Share, Subscription, Summary, rebalance, split,
 };
@@ -12,17 +13,22 @@ use crate::group::{CommitOffset, GroupError, GroupMember};
 use crate::ids::{ConsumerId, GroupId, TopicId};
 use crate::rules::{Rules, Weakening};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-/// The groups that have members. A group is in either `groups` or `rebalances`, never in both.
+/// The groups that have members. A group is in both `groups` and `rebalances` only while the
+/// coordinator takes its assignment over.
 #[derive(Debug, Default)]
 pub(super) struct Memberships {
     /// The highest epoch that any group has had, including deleted groups. A group that is
-    /// recreated starts above this value, so that its epochs do not repeat.
+    /// recreated starts above this value, so that its epochs do not repeat. Generations count too,
+    /// so that a commit from before a takeover is fenced after it.
     pub(super) epochs: u64,
     /// Groups whose partitions the coordinator assigns.
     pub(super) groups: BTreeMap<GroupId, Membership>,
     /// Kafka groups whose members assign the partitions themselves.
     rebalances: BTreeMap<GroupId, rebalance::Group>,
+    /// Resolves the topic names that the members of `rebalances` subscribe to.
+    pub(super) image: Option<Arc<Image>>,
     rules: Rules,
 }
 
@@ -64,6 +70,7 @@ impl Memberships {
     ) {
         let group = self.rebalances.entry(name.clone()).or_default();
         replay(group);
+        self.epochs = self.epochs.max(group.generation());
         if group.is_forgotten() {
             self.rebalances.remove(&name);
         }
@@ -98,25 +105,21 @@ impl Memberships {
 
     /// Returns the names of the groups that have members.
     pub(super) fn names(&self) -> impl Iterator<Item = &GroupId> {
-        self.groups.keys().chain(self.rebalances.keys())
+        let assigning = self.rebalances.keys();
+        let assigning = assigning.filter(|group| !self.groups.contains_key(group));
+        self.groups.keys().chain(assigning)
     }
 
     pub(super) fn has_members(&self, group: &GroupId) -> bool {
-        self.is_coordinator_assigned(group) || self.is_client_assigned(group)
+        self.groups.contains_key(group) || self.rebalances.contains_key(group)
     }
 
-    pub(super) fn is_coordinator_assigned(&self, group: &GroupId) -> bool {
-        self.groups.contains_key(group)
-    }
-
-    pub(super) fn is_client_assigned(&self, group: &GroupId) -> bool {
-        self.rebalances.contains_key(group)
-    }
-
-    /// Returns whether members may be reading a topic. Always true for a group whose members assign
-    /// partitions themselves.
+    /// Returns whether members may be reading a topic.
     pub(super) fn reads(&self, group: &GroupId, topic: TopicId) -> bool {
-        self.is_client_assigned(group)
+        let entry = self.image.as_ref().and_then(|it| it.topics.get(&topic));
+        let subscribes =
+            |it: &rebalance::Group| entry.is_none_or(|topic| it.may_subscribe_to(&topic.name));
+        self.rebalances.get(group).is_some_and(subscribes)
             || self
                 .groups
                 .get(group)
@@ -127,17 +130,25 @@ impl Memberships {
     /// themselves. If such a group is stable (not rebalancing), returns true only if a member is
     /// assigned a partition of the topic.
     pub(super) fn is_assigned_topic(&self, group: &GroupId, topic: TopicId) -> bool {
-        match self.rebalances.get(group) {
-            Some(rebalance) => rebalance.may_read(topic),
-            None => self.reads(group, topic),
-        }
+        let rebalance = self.rebalances.get(group);
+        self.reads(group, topic) && rebalance.is_none_or(|it| it.may_read(topic))
+    }
+
+    /// See [`Join::required_topics`].
+    pub(super) fn required_topics(
+        &self,
+        group: &GroupId,
+        id: &ConsumerId,
+    ) -> impl Iterator<Item = &str> {
+        let rebalance = self.rebalances.get(group).into_iter();
+        rebalance.flat_map(|it| it.required_topics(id))
     }
 
     /// Returns the summary of a group, if it has members.
     pub(super) fn summary(&self, group: &GroupId) -> Option<Summary> {
-        match self.rebalances.get(group) {
-            Some(rebalance) => Some(rebalance.summary()),
-            None => self.groups.get(group).map(Membership::summary),
+        match self.groups.get(group) {
+            Some(membership) => Some(membership.summary()),
+            None => self.rebalances.get(group).map(rebalance::Group::summary),
         }
     }
 
@@ -151,11 +162,12 @@ impl Memberships {
     }
 
     pub(super) fn describe(&self, now: Mono, group: &GroupId, details: bool) -> Vec<GroupMember> {
-        match (self.groups.get(group), self.rebalances.get(group)) {
-            (Some(membership), _) => membership.describe(now, details),
-            (None, Some(rebalance)) => rebalance.describe(now, details),
-            (None, None) => Vec::new(),
-        }
+        let assigned = self.groups.get(group).map(|it| it.describe(now, details));
+        let assigning = self
+            .rebalances
+            .get(group)
+            .map(|it| it.describe(now, details));
+        assigned.into_iter().chain(assigning).flatten().collect()
     }
 
     /// Returns the partitions that are assigned to any member of a group.
@@ -184,25 +196,58 @@ impl Memberships {
         joining: &Joining<'_>,
         next: &mut Round,
     ) -> Result<Assignment, GroupError> {
-        if self.is_client_assigned(group) {
-            return Err(GroupError::ClientAssigned);
-        }
-
-        let membership = self.groups.entry(group.clone()).or_default();
-        let partitions = membership.join(now, joining, &mut self.epochs);
-        let member_epoch = membership.epoch;
-        // Only the joins of Kafka members have a profile, and only those are held.
-        let is_waiting =
-            joining.profile.is_some() && membership.is_waiting(joining.consumer, joining.topic);
+        let assignment = self.assign(now, group, |membership, epochs| {
+            let partitions = membership.join(now, joining, epochs)?;
+            // Only the joins of Kafka members have a profile, and only those are held.
+            let is_waiting =
+                joining.profile.is_some() && membership.is_waiting(joining.consumer, joining.topic);
+            Ok(Assignment {
+                member_epoch: membership.epoch,
+                partitions,
+                is_waiting,
+            })
+        });
 
         // Call `log_changes` even if the join failed. If the group's first member was rejected,
         // this call removes the empty entry that was created for the group above.
         self.log_changes(group, next);
-        Ok(Assignment {
-            member_epoch,
-            partitions: partitions?,
-            is_waiting,
-        })
+        assignment
+    }
+
+    /// Runs the join of a member whose partitions the coordinator assigns. If that admits it to a
+    /// group whose members assign, the coordinator takes the assignment over.
+    fn assign<T>(
+        &mut self,
+        now: Mono,
+        group: &GroupId,
+        join: impl FnOnce(&mut Membership, &mut u64) -> Result<T, GroupError>,
+    ) -> Result<T, GroupError> {
+        let rebalance = self.rebalances.get_mut(group);
+        if rebalance.as_ref().is_some_and(|it| !it.allows_takeover()) {
+            return Err(GroupError::ClientAssigned);
+        }
+
+        let membership = self.groups.entry(group.clone()).or_default();
+        membership.awaits_release =
+            rebalance.is_some() && !self.rules.without(Weakening::TakeoverWithoutRelease);
+        let joined = join(membership, &mut self.epochs);
+
+        if let Some(rebalance) = rebalance.filter(|_| !membership.is_empty()) {
+            rebalance.begin_takeover(now);
+        }
+        joined
+    }
+
+    /// Returns the group in which a member assigns, unless that member has already left it in a
+    /// takeover.
+    fn assigning(
+        &mut self,
+        group: &GroupId,
+        name: Option<&ConsumerId>,
+    ) -> Option<&mut rebalance::Group> {
+        let rebalance = self.rebalances.get_mut(group)?;
+        let is_member = name.is_some_and(|name| rebalance.has(name));
+        (is_member || !self.groups.contains_key(group)).then_some(rebalance)
     }
 
     /// Ends a membership in one topic, or in all topics.
@@ -263,11 +308,13 @@ impl Memberships {
             GroupError::Fenced
         };
 
-        if let Some(rebalance) = self.rebalances.get_mut(group) {
-            if !is_kafka {
+        if let Some(rebalance) = self.assigning(group, commit.consumer.as_ref()) {
+            if !is_kafka && !rebalance.allows_takeover() {
                 return Err(GroupError::ClientAssigned);
             }
-            let id = kafka_member_id(commit).ok_or(unknown)?;
+            let id = kafka_member_id(commit)
+                .filter(|_| is_kafka)
+                .ok_or(unknown)?;
             let generation = commit
                 .member_epoch
                 .and_then(|epoch| i32::try_from(epoch).ok())
@@ -328,6 +375,21 @@ impl Memberships {
         group: &GroupId,
         join: Join,
     ) -> Result<MemberReply, GroupError> {
+        let name = split(&join.profile.id).0;
+        let membership = self.groups.get(group);
+        let rebalance = self.rebalances.get(group);
+        if (membership.is_some() || rebalance.is_some_and(|it| it.is_taken_over()))
+            && !rebalance.is_some_and(|it| it.has(&name))
+        {
+            // A removed member must first drop its partitions, which others may have read since.
+            let is_member = membership.is_some_and(|it| it.has(&name));
+            return Err(if join.owns_partitions() && !join.is_new && !is_member {
+                GroupError::UnknownMember
+            } else {
+                GroupError::Polls
+            });
+        }
+
         let rebalance = self.rebalances.entry(group.clone()).or_default();
         rebalance.join(now, join)
     }
@@ -359,9 +421,17 @@ impl Memberships {
         group: &GroupId,
         id: &ConsumerId,
         generation: i32,
-    ) -> Result<(), GroupError> {
-        self.rebalance_of(group, id)?
-            .heartbeat(now, (id, generation))
+    ) -> Result<MemberReply, GroupError> {
+        let rebalance = self.rebalance_of(group, id)?;
+        rebalance.heartbeat(now, (id, generation))?;
+
+        // Older brokers know only `Done`, and their members have no required topics.
+        let required: Vec<_> = rebalance.required_topics(id).map(str::to_owned).collect();
+        Ok(if required.is_empty() {
+            MemberReply::Done
+        } else {
+            MemberReply::Requires(required)
+        })
     }
 
     /// Removes a Kafka client from a group, regardless of whether the coordinator or the members
@@ -372,9 +442,13 @@ impl Memberships {
         group: &GroupId,
         id: &ConsumerId,
     ) -> Result<(), GroupError> {
-        let Some(membership) = self.groups.get_mut(group) else {
-            return self.rebalance_of(group, id)?.leave(now, id);
-        };
+        if let Some(rebalance) = self.assigning(group, Some(&split(id).0)) {
+            return rebalance.leave(now, id);
+        }
+        let membership = self
+            .groups
+            .get_mut(group)
+            .ok_or(GroupError::UnknownMember)?;
 
         let (name, process) = match membership.subscriber(id.as_str()) {
             Some((name, _)) => (name.clone(), None),
@@ -409,8 +483,9 @@ impl Memberships {
         group: &GroupId,
         heartbeat: &Heartbeat,
     ) -> Result<MemberReply, GroupError> {
-        let membership = self.groups.entry(group.clone()).or_default();
-        membership.heartbeat(now, heartbeat, &mut self.epochs)
+        self.assign(now, group, |membership, epochs| {
+            membership.heartbeat(now, heartbeat, epochs)
+        })
     }
 
     /// Returns the state of a Kafka group whose members assign partitions themselves. Fails with
@@ -421,11 +496,9 @@ impl Memberships {
         group: &GroupId,
         id: &ConsumerId,
     ) -> Result<&mut rebalance::Group, GroupError> {
-        let is_member = self
-            .groups
-            .get(group)
-            .is_some_and(|membership| membership.has(&split(id).0));
-        self.rebalances.get_mut(group).ok_or(if is_member {
+        let name = split(id).0;
+        let is_member = self.groups.get(group).is_some_and(|it| it.has(&name));
+        self.assigning(group, Some(&name)).ok_or(if is_member {
             GroupError::Polls
         } else {
             GroupError::UnknownMember
@@ -468,6 +541,7 @@ impl Memberships {
     /// Adds the log records for a group's changes, and removes the group if it has no members.
     pub(super) fn log_changes(&mut self, group: &GroupId, next: &mut Round) {
         if let Some(rebalance) = self.rebalances.get_mut(group) {
+            self.epochs = self.epochs.max(rebalance.generation());
             next.records.extend(rebalance.take_changes(group));
             if rebalance.is_empty() {
                 self.rebalances.remove(group);

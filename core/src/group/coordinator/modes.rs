@@ -17,6 +17,7 @@ impl Groups {
     /// A consumer without a group may still join, because that only reads its offsets.
     pub(super) fn changes_read_only(&self, request: &GroupRequest) -> bool {
         let is_read_only = |topic: TopicId| self.work.is_read_only(topic);
+        let names_read_only = |name: &str| self.topic_named(name).is_some_and(is_read_only);
         match request {
             GroupRequest::Join(join) => join.reader.group().is_some() && is_read_only(join.topic),
             GroupRequest::Commit(commit) => is_read_only(commit.topic),
@@ -42,6 +43,14 @@ impl Groups {
                 operation: kafka::Operation::ConsumerHeartbeat(heartbeat),
                 ..
             } => heartbeat.topics.iter().any(|(id, _)| is_read_only(*id)),
+            GroupRequest::Kafka {
+                operation: kafka::Operation::Join(join),
+                ..
+            } => join.required_topics().any(names_read_only),
+            GroupRequest::Kafka {
+                group,
+                operation: kafka::Operation::Heartbeat(id, _),
+            } => self.members.required_topics(group, id).any(names_read_only),
             GroupRequest::Kafka {
                 operation: kafka::Operation::DeleteOffsets(partitions),
                 ..

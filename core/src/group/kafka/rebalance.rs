@@ -8,14 +8,17 @@
 //! No request blocks in this module. A member that must wait for other members polls repeatedly,
 //! which also renews its session. Timeouts are checked when the next request arrives.
 
+mod takeover;
+
 use super::{
-    Generation, Join, MemberDetails, MemberReply, Opaque, Profile, Share, State, Summary, split,
+    Generation, Join, MemberDetails, MemberReply, Opaque, Profile, Share, State, Summary,
+    is_standard_assignor, split,
 };
 use crate::Mono;
 use crate::group::records::{self, Record};
 use crate::group::session::MemberSession;
 use crate::group::{GroupError, GroupMember};
-use crate::ids::{ConsumerId, GroupId, TopicId};
+use crate::ids::{ConsumerId, GroupId, TopicId, TopicName};
 use crate::limits::{GROUP_RECORD_BYTES_MAX, GROUP_SESSION_MS_MAX, GROUP_SESSION_MS_MIN};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +38,9 @@ pub(in crate::group) struct Header {
     leader: Option<ConsumerId>,
     /// Whether the assignments stored with the members were computed for the current generation.
     is_assigned: bool,
+    /// Whether the coordinator is taking the assignment over. See [`takeover`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_taken_over: bool,
 }
 
 /// The log record of one member.
@@ -45,6 +51,9 @@ pub(in crate::group) struct Member {
     session_ms: u64,
     rebalance_ms: u64,
     share: Share,
+    /// See [`Join::topics`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    topics: Option<BTreeSet<String>>,
     /// Whether the member has joined in the current rebalance.
     #[serde(skip)]
     has_joined: bool,
@@ -67,6 +76,9 @@ pub(in crate::group) struct Group {
     /// The time at which the current phase of the rebalance times out. Members that have not sent
     /// their request by then are removed.
     deadline: Mono,
+    /// The first rebalance does not complete before this time, so that members which start together
+    /// need only one.
+    gathers_until: Mono,
     /// The header as last written to the log. `None` if the log has no header for this group. The
     /// next field, `changed`, lists the members whose log records are out of date.
     logged: Option<Header>,
@@ -79,6 +91,10 @@ impl Member {
             .iter()
             .find(|(name, _)| name == protocol)
             .map(|(_, input)| input)
+    }
+
+    fn is_standard(&self) -> bool {
+        is_standard_assignor(&self.profile.assignor)
     }
 
     fn measured(mut self) -> Result<Self, GroupError> {
@@ -94,6 +110,17 @@ impl Member {
 impl Group {
     pub(in crate::group) fn is_empty(&self) -> bool {
         self.members.is_empty()
+    }
+
+    pub(in crate::group) fn has(&self, name: &ConsumerId) -> bool {
+        self.members.contains_key(name)
+    }
+
+    /// See [`Join::required_topics`].
+    pub(in crate::group) fn required_topics(&self, id: &ConsumerId) -> impl Iterator<Item = &str> {
+        let member = self.members.get(&split(id).0).filter(|it| it.is_standard());
+        let topics = member.and_then(|member| member.topics.as_ref());
+        topics.into_iter().flatten().map(String::as_str)
     }
 
     pub(in crate::group) fn generation(&self) -> u64 {
@@ -148,32 +175,33 @@ impl Group {
         now: Mono,
         join: Join,
     ) -> Result<MemberReply, GroupError> {
+        if self.header.is_taken_over {
+            return self.release(now, &join);
+        }
+        let id = join.profile.id.clone();
+        let name = split(&id).0;
+        if !join.is_new {
+            self.renew(now, &id)?;
+        }
+
+        if !self.agrees_with(&join) {
+            if join.topics.is_none() || !self.allows_takeover() {
+                return Err(GroupError::InconsistentProtocol);
+            }
+            self.begin_takeover(now);
+            return self.release(now, &join);
+        }
+
         let Join {
             profile,
-            is_new,
             kind,
             protocols,
             session_ms,
             rebalance_ms,
+            initial_delay_ms,
+            topics,
+            ..
         } = join;
-        let id = profile.id.clone();
-        let name = split(&profile.id).0;
-        if !is_new {
-            self.renew(now, &id)?;
-        }
-        let others = || {
-            self.members
-                .iter()
-                .filter(|(other, _)| **other != name)
-                .map(|(_, member)| member)
-        };
-        let is_shared = |protocol: &str| others().all(|member| member.input(protocol).is_some());
-        let is_other_kind = kind != self.header.kind;
-        if !protocols.iter().any(|(protocol, _)| is_shared(protocol))
-            || (is_other_kind && others().count() > 0)
-        {
-            return Err(GroupError::InconsistentProtocol);
-        }
         let known = self.members.get(&name);
         let session_ms = session_ms.clamp(GROUP_SESSION_MS_MIN, GROUP_SESSION_MS_MAX);
         let share = known.map(|known| known.share.clone()).unwrap_or_default();
@@ -183,17 +211,28 @@ impl Group {
             session_ms,
             rebalance_ms,
             share,
+            topics: topics.map(|all| all.into_iter().map(|(name, _)| name).collect()),
             has_joined: false,
             is_unaware: false,
             session: MemberSession::new(now, session_ms),
             bytes: 0,
         };
         let member = member.measured()?;
-        if others().map(|other| other.bytes).sum::<usize>() + member.bytes > GROUP_BYTES_MAX {
+        if self.others(&name).map(|other| other.bytes).sum::<usize>() + member.bytes
+            > GROUP_BYTES_MAX
+        {
             return Err(GroupError::Full);
         }
-        let keeps_generation =
-            !is_other_kind && known.is_some_and(|known| self.keeps_generation(known, &member));
+
+        let keeps_generation = kind == self.header.kind
+            && known.is_some_and(|known| self.keeps_generation(known, &member));
+        if self.is_empty() {
+            self.header.leader = Some(name.clone());
+            self.deadline = now + rebalance_ms;
+        }
+        if self.header.generation == 0 && known.is_none() {
+            self.gathers_until = self.deadline.min(now.saturating_add(initial_delay_ms));
+        }
         self.members.insert(name.clone(), member);
         self.changed.insert(name);
         self.header.kind = kind;
@@ -203,6 +242,20 @@ impl Group {
         self.await_join(now, &id)
     }
 
+    fn others(&self, name: &ConsumerId) -> impl Iterator<Item = &Member> {
+        let others = self.members.iter().filter(move |(other, _)| *other != name);
+        others.map(|(_, member)| member)
+    }
+
+    /// Returns whether a joining member shares its protocol type and an assignor with all others.
+    fn agrees_with(&self, join: &Join) -> bool {
+        let name = split(&join.profile.id).0;
+        join.protocols.iter().any(|(protocol, _)| {
+            self.others(&name)
+                .all(|other| join.kind == self.header.kind && other.input(protocol).is_some())
+        })
+    }
+
     /// Returns whether an existing member can rejoin without starting a rebalance. `before` is the
     /// member's stored state, and `after` is its state according to the join request.
     fn keeps_generation(&self, before: &Member, after: &Member) -> bool {
@@ -210,7 +263,9 @@ impl Group {
         if before.profile.id != after.profile.id {
             // A static member has restarted with a new member id. If the group is not stable, its
             // leader may be computing an assignment for the old id, so a new rebalance is needed.
-            return is_stable && after.input(&self.header.protocol).is_some();
+            return is_stable
+                && after.input(&self.header.protocol).is_some()
+                && before.topics == after.topics;
         }
         // The leader of a stable group rejoins to request a new assignment, so a rebalance is
         // needed. Any other rejoin with unchanged protocols needs none, because it may just be a
@@ -227,6 +282,12 @@ impl Group {
         now: Mono,
         id: &ConsumerId,
     ) -> Result<MemberReply, GroupError> {
+        if self.header.is_taken_over {
+            // Only a whole join shows which partitions the member still reads.
+            self.renew(now, id)?;
+            return Err(GroupError::Rebalancing);
+        }
+
         let has_leader = self.leader().is_some();
         let member = self.renew(now, id)?;
         member.has_joined |= !(member.is_unaware && has_leader);
@@ -267,6 +328,9 @@ impl Group {
         shares: Vec<(ConsumerId, Share)>,
     ) -> Result<MemberReply, GroupError> {
         match self.heartbeat(now, (id, generation)) {
+            Err(GroupError::Rebalancing) if self.header.is_taken_over => {
+                return Ok(self.revocation());
+            }
             // If the new assignment revokes partitions from the group leader, the leader rejoins
             // immediately. That can start the next rebalance before the other members have fetched
             // their assignments. Ignore the rebalance here, so that those members still receive
@@ -405,6 +469,7 @@ impl Group {
     /// Begins the next generation if every member has joined.
     fn complete(&mut self, now: Mono) {
         if self.header.state != State::Preparing
+            || now < self.gathers_until
             || !self.members.values().all(|member| member.has_joined)
         {
             return;
@@ -483,6 +548,14 @@ impl Group {
             .iter()
             .map(|(name, member)| records::of_member(group, name, Some(member)));
         members.chain([records::of_rebalance(group, Some(&self.header))])
+    }
+
+    /// Returns whether a member subscribes to the topic, or has not reported its topics.
+    pub(in crate::group) fn may_subscribe_to(&self, topic: &TopicName) -> bool {
+        self.members.values().any(|member| {
+            let topics = member.topics.as_ref();
+            topics.is_none_or(|topics| topics.contains(topic.as_str()))
+        })
     }
 
     /// Returns whether any member may be reading the topic. That is the case if a member is

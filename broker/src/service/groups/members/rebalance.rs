@@ -1,12 +1,12 @@
-//! Serves groups in which a member, rather than the coordinator, assigns the partitions. The
-//! requests in this module require only a grant for the group. The grant for a topic is checked
-//! later, on each fetch.
+//! Serves groups in which a member, rather than the coordinator, assigns the partitions.
 
 use super::{Member, Refused};
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::groups::members;
-use pubsub_core::group::kafka::{Generation, Join, Opaque, Share};
+use pubsub_core::group::GroupError;
+use pubsub_core::group::classic::{self, MemberError};
+use pubsub_core::group::kafka::{Join, Joined, Opaque, Share};
 use pubsub_core::group::requests::{self, Request};
 use pubsub_core::ids::{ConsumerId, GroupId};
 use std::time::Duration;
@@ -23,16 +23,37 @@ pub(crate) type Given = (String, Opaque, Vec<(String, Vec<i32>)>);
 
 /// Joins the group, and waits until every other member has joined or the rebalance has timed
 /// out.
-pub(crate) async fn join_to_assign(
+pub(super) async fn join_to_assign(
     service: &Service,
     cx: &Context,
     group: &str,
     join: Join,
-) -> Result<Generation, Refused> {
-    let id = join.profile.id.clone();
-    let first = |group| requests::join_to_assign(group, join);
+) -> Result<Joined, Refused> {
+    // A member that may not read its partitions would keep them from the others.
+    for name in join.required_topics() {
+        members::subscribed_topic(service, cx, name)?;
+    }
+
+    let id = &join.profile.id;
+    let first = |group| requests::join_to_assign(group, join.clone());
     let again = |group| requests::await_join(group, id.clone());
-    await_reply(service, cx, group, first, again).await
+    let joined = match await_reply(service, cx, group, first, again).await {
+        // The coordinator has begun to take the assignment over.
+        Err(Refused::Member(MemberError::Coordinator(GroupError::Rebalancing))) => {
+            await_reply(service, cx, group, first, again).await?
+        }
+        joined => joined?,
+    };
+
+    // What this broker remembers of an earlier membership would take precedence in later requests.
+    let member = (members::authorized_group(cx, group)?, id.clone());
+    if service.members.knows(member.clone()).await {
+        service
+            .members
+            .request(classic::Request::Leave { member })
+            .await?;
+    }
+    Ok(joined)
 }
 
 /// Waits until the group leader has computed the assignment. Returns the protocol type, the
@@ -44,6 +65,12 @@ pub(crate) async fn await_share(
     given: Vec<Given>,
 ) -> Result<(String, String, Opaque), Refused> {
     let (_, id) = member.authorized(cx)?;
+    // The sync reports any other error of this heartbeat.
+    let heartbeat = |group| requests::heartbeat(group, id.clone(), member.generation);
+    if let Ok(required) = members::coordinate(service, cx, &member.group, heartbeat).await {
+        members::may_keep_topics(cx, required.iter().map(String::as_str))?;
+    }
+
     // Keep only the topics that the caller may read. Otherwise a group leader could assign any
     // topic to its group, and then see the group's lag in that topic.
     let readable = |(name, indices): (String, Vec<i32>)| {

@@ -18,6 +18,8 @@ fn join(member: &ConsumerId, is_new: bool, protocols: &[&str]) -> Join {
             .collect(),
         session_ms: SESSION_MS,
         rebalance_ms: REBALANCE_MS,
+        initial_delay_ms: 0,
+        topics: None,
     }
 }
 
