@@ -131,6 +131,8 @@ pub enum Feature {
     /// Kafka consumers with standard assignors assign partitions themselves. Coordinators store their
     /// topics, and take the assignment over when another kind of consumer joins.
     MemberAssignment,
+    /// The image holds the names of the topics that were deleted last.
+    DeletedNames,
 }
 
 impl Feature {
@@ -196,6 +198,7 @@ impl Feature {
             | Self::ValueFormats
             | Self::ImageVersions
             | Self::MemberAssignment
+            | Self::DeletedNames
             | Self::ReservedSelectors => 10,
         }
     }

@@ -8,7 +8,7 @@ use super::{Begun, Conversation, deferred, topic_code};
 use crate::service::groups::members::Refused;
 use crate::service::transactions::{
     Transactor, add_group, add_partitions, commit_in_transaction, end_transaction, init_producer,
-    random_producer_id,
+    new_producer_id,
 };
 use pubsub_core::group::GroupError;
 use pubsub_core::group::classic::MemberError;
@@ -84,10 +84,9 @@ impl Conversation {
                 Some(id) => init_producer(&service, &cx, &id, timeout_ms, current, forward).await,
                 // A producer without a transactional id is only idempotent, so it needs no
                 // transaction coordinator.
-                None => Ok(ProducerEpoch {
-                    id: random_producer_id(),
-                    epoch: 0,
-                }),
+                None => new_producer_id(&service)
+                    .await
+                    .map(|id| ProducerEpoch { id, epoch: 0 }),
             };
             InitProducerId::respond(
                 &mut to,

@@ -92,7 +92,8 @@ pub(crate) async fn init_producer(
     forward: bool,
 ) -> Result<ProducerEpoch, Refused> {
     let id = authorized_id(cx, id)?;
-    let init = requests::init_producer(id.clone(), timeout_ms, current, random_producer_id());
+    let new_id = new_producer_id(service).await?;
+    let init = requests::init_producer(id.clone(), timeout_ms, current, new_id);
     serve_producer(service, &id, init, forward).await
 }
 
@@ -282,9 +283,11 @@ async fn transact<R>(
     reply
 }
 
-/// Returns a new producer id.
-pub(crate) fn random_producer_id() -> u64 {
-    rand::random::<u64>() >> 1
+/// Returns a producer id that shows which deletions of topics preceded it.
+pub(crate) async fn new_producer_id(service: &Service) -> Result<u64, Refused> {
+    service.adopts(Feature::DeletedNames).await;
+    let image = service.image().await.map_err(|_| GroupError::Unavailable)?;
+    Ok(image.deletions.producer_id(rand::random()))
 }
 
 /// Parses a transactional id, and checks that the caller may write with it.

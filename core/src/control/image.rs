@@ -7,6 +7,7 @@
 
 mod balancing;
 mod broker;
+mod deletions;
 mod entries;
 mod stored;
 mod tenants;
@@ -14,6 +15,7 @@ mod topics;
 
 pub use balancing::{Balancing, Members, RebalanceState};
 pub use broker::{BrokerEntry, BrokerState};
+pub use deletions::Deletions;
 pub use entries::{PartitionEntry, Placement};
 pub use pubsub_api::topic::{StoredConfig, TopicConfig};
 pub use tenants::Tenants;
@@ -83,6 +85,8 @@ pub struct Image {
     /// The tenants, which are the teams that share the cluster.
     #[serde(default, skip_serializing_if = "Tenants::is_unused")]
     pub tenants: Arc<Tenants>,
+    #[serde(default, skip_serializing_if = "Deletions::is_empty")]
+    pub deletions: Arc<Deletions>,
 }
 
 fn is_empty(grants: &GrantSpecs) -> bool {
@@ -190,6 +194,7 @@ impl Image {
             balancing: Balancing::default(),
             identity: false,
             tenants: Arc::default(),
+            deletions: Arc::default(),
         }
     }
 
@@ -296,6 +301,9 @@ impl Image {
                 })?;
             }
             Op::DeleteTopic { id } => {
+                if self.has(Feature::DeletedNames) {
+                    Arc::make_mut(&mut self.deletions).add(&self.topics.get(id)?.name);
+                }
                 self.topics.remove(*id)?;
                 self.tombstones.insert(*id, self.at.version);
             }

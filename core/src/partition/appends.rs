@@ -235,9 +235,16 @@ impl Replicas {
             return Decision::Refuse(AppendError::NotLeader { leader: None });
         };
 
+        let predates_topic = |producer_id| {
+            self.image.as_ref().is_some_and(|image| {
+                let topic = image.topics.get(&partition.topic);
+                topic.is_some_and(|topic| image.deletions.has_since(producer_id, &topic.name))
+            })
+        };
+
         // Check for duplicates before checking `expected_offset`. The retry of a stored append must
         // succeed, even though the log has since grown past the offset that it expects.
-        match log.check(&append.batch, self.rules) {
+        match log.check(&append.batch, &predates_topic, self.rules) {
             Verdict::New => {}
             Verdict::Duplicate(original) => return Decision::Duplicate(original),
             Verdict::Refused(error) => return Decision::Refuse(error),

@@ -255,7 +255,7 @@ impl Producers {
     }
 
     /// Checks a batch's epoch and sequence numbers against the tracked batches of its producer.
-    /// `log_start` is the log's first offset.
+    /// `may_be_deleted` returns whether the producer's earlier records may have been deleted.
     ///
     /// A higher epoch starts a new sequence and fences the lower epochs. An HTTP producer may start
     /// with any sequence number.
@@ -263,7 +263,12 @@ impl Producers {
     /// A Kafka producer must start with 0. It has several batches in flight, and if the first is
     /// rejected, the second must not start the sequence. The exception is a producer that this
     /// replica may have forgotten, which may start with any number.
-    pub(super) fn check(&self, producer: Producer, count: u32, log_start: Offset) -> Verdict {
+    pub(super) fn check(
+        &self,
+        producer: Producer,
+        count: u32,
+        may_be_deleted: impl FnOnce() -> bool,
+    ) -> Verdict {
         let start_sequence = || {
             if producer.is_kafka() && producer.first_sequence != 0 {
                 Verdict::Refused(AppendError::OutOfOrder { expected: 0 })
@@ -277,7 +282,7 @@ impl Producers {
             // have been evicted, or its records may have been deleted before this replica was
             // created. In both cases its next sequence number is unknown, so accept any number.
             let may_have_forgotten =
-                self.incomplete || self.held.len() >= PRODUCERS_MAX || log_start > 0;
+                self.incomplete || self.held.len() >= PRODUCERS_MAX || may_be_deleted();
             return if may_have_forgotten {
                 Verdict::New
             } else {
@@ -388,16 +393,16 @@ mod tests {
     fn the_next_sequence_is_appended_and_a_repeated_one_is_found() {
         let mut producers = Producers::default();
         assert_eq!(
-            producers.check(producer(0, 40), 2, 0),
+            producers.check(producer(0, 40), 2, || false),
             Verdict::New,
             "an unknown producer begins anywhere"
         );
         producers.enter(&batch(producer(0, 40), 2, 100), 0, WriteId(0));
         producers.enter(&batch(producer(0, 42), 3, 107), 0, WriteId(0));
-        assert_eq!(producers.check(producer(0, 45), 1, 0), Verdict::New);
-        assert_eq!(producers.check(producer(0, 40), 2, 0), held(100));
+        assert_eq!(producers.check(producer(0, 45), 1, || false), Verdict::New);
+        assert_eq!(producers.check(producer(0, 40), 2, || false), held(100));
         assert_eq!(
-            producers.check(producer(0, 43), 2, 0),
+            producers.check(producer(0, 43), 2, || false),
             held(108),
             "a part of a batch"
         );
@@ -413,17 +418,17 @@ mod tests {
         let last = (1 << 31) - 1;
         let mut producers = Producers::default();
         producers.enter(&batch(of_kafka(last - 1), 3, 100), 0, WriteId(0));
-        assert_eq!(producers.check(of_kafka(1), 1, 0), Verdict::New);
-        assert_eq!(producers.check(of_kafka(last - 1), 3, 0), held(100));
+        assert_eq!(producers.check(of_kafka(1), 1, || false), Verdict::New);
+        assert_eq!(producers.check(of_kafka(last - 1), 3, || false), held(100));
         assert_eq!(
-            producers.check(of_kafka(2), 1, 0),
+            producers.check(of_kafka(2), 1, || false),
             Verdict::Refused(AppendError::OutOfOrder {
                 expected: 1 << 31 | 1
             })
         );
         producers.enter(&batch(of_kafka(1), 1, 103), 0, WriteId(0));
-        assert_eq!(producers.check(of_kafka(last - 1), 3, 0), held(100));
-        assert_eq!(producers.check(of_kafka(1), 1, 0), held(103));
+        assert_eq!(producers.check(of_kafka(last - 1), 3, || false), held(100));
+        assert_eq!(producers.check(of_kafka(1), 1, || false), held(103));
     }
 
     #[test]
@@ -435,10 +440,13 @@ mod tests {
         };
         let refused = Verdict::Refused(AppendError::OutOfOrder { expected: 0 });
         let mut producers = Producers::default();
-        assert_eq!(producers.check(of_kafka(0, 0, 1), 1, 0), refused);
-        assert_eq!(producers.check(of_kafka(0, 0, 0), 1, 0), Verdict::New);
+        assert_eq!(producers.check(of_kafka(0, 0, || true), 1, 0), refused);
         assert_eq!(
-            producers.check(of_kafka(0, 0, 1), 1, 50),
+            producers.check(of_kafka(0, 0, || false), 1, 0),
+            Verdict::New
+        );
+        assert_eq!(
+            producers.check(of_kafka(0, 0, || true), 1, 50),
             Verdict::New,
             "records were deleted"
         );
@@ -447,16 +455,19 @@ mod tests {
             producers.enter(&batch(of_kafka(id, 0, 0), 1, id), id, WriteId(0));
         }
         assert_eq!(
-            producers.check(of_kafka(0, 0, 7), 1, 0),
+            producers.check(of_kafka(0, 0, || true), 1, 0),
             Verdict::New,
             "it was forgotten"
         );
         assert_eq!(
-            producers.check(of_kafka(many, 1, 1), 1, 50),
+            producers.check(of_kafka(many, 1, || true), 1, 50),
             refused,
             "a new epoch"
         );
-        assert_eq!(producers.check(of_kafka(many, 1, 0), 1, 50), Verdict::New);
+        assert_eq!(
+            producers.check(of_kafka(many, 1, || false), 1, 50),
+            Verdict::New
+        );
     }
 
     #[test]
@@ -470,16 +481,16 @@ mod tests {
         producers.enter(&batch(of_kafka(5), 3, 100), 0, WriteId(0));
         let refused = Verdict::Refused(AppendError::OutOfOrder { expected: 8 });
         assert_eq!(
-            producers.check(of_kafka(0), 5, 100),
+            producers.check(of_kafka(0), 5, || true),
             refused,
             "it was overtaken"
         );
         assert_eq!(
-            producers.check(of_kafka(5), 2, 100),
+            producers.check(of_kafka(5), 2, || true),
             refused,
             "a part of a batch"
         );
-        assert_eq!(producers.check(of_kafka(5), 3, 100), held(100));
+        assert_eq!(producers.check(of_kafka(5), 3, || true), held(100));
     }
 
     #[test]
@@ -487,30 +498,30 @@ mod tests {
         let mut producers = Producers::default();
         producers.enter(&batch(producer(0, 0), 2, 0), 0, WriteId(0));
         let refused = Verdict::Refused(AppendError::OutOfOrder { expected: 2 });
-        assert_eq!(producers.check(producer(0, 3), 1, 0), refused);
-        assert_eq!(producers.check(producer(0, 1), 2, 0), refused);
+        assert_eq!(producers.check(producer(0, 3), 1, || false), refused);
+        assert_eq!(producers.check(producer(0, 1), 2, || false), refused);
     }
 
     #[test]
     fn a_higher_epoch_begins_anew_and_fences_the_lower_one() {
         let mut producers = Producers::default();
         producers.enter(&batch(producer(3, 9), 1, 0), 0, WriteId(0));
-        assert_eq!(producers.check(producer(4, 0), 1, 0), Verdict::New);
+        assert_eq!(producers.check(producer(4, 0), 1, || false), Verdict::New);
         producers.enter(&batch(producer(4, 0), 1, 1), 0, WriteId(0));
         let fenced = Verdict::Refused(AppendError::ProducerFenced { epoch: 4 });
-        assert_eq!(producers.check(producer(3, 9), 1, 0), fenced);
-        assert_eq!(producers.check(producer(3, 10), 1, 0), fenced);
-        assert_eq!(producers.check(producer(4, 0), 1, 0), held(1));
+        assert_eq!(producers.check(producer(3, 9), 1, || false), fenced);
+        assert_eq!(producers.check(producer(3, 10), 1, || false), fenced);
+        assert_eq!(producers.check(producer(4, 0), 1, || false), held(1));
     }
 
     #[test]
     fn all_sequences_of_an_epoch_can_be_used() {
         let mut producers = Producers::default();
         producers.enter(&batch(producer(0, u32::MAX - 1), 2, 0), 0, WriteId(0));
-        assert_eq!(producers.check(producer(0, u32::MAX), 1, 0), held(1));
+        assert_eq!(producers.check(producer(0, u32::MAX), 1, || false), held(1));
         let refused = Verdict::Refused(AppendError::Duplicate);
         assert_eq!(
-            producers.check(producer(0, 0), 1, 0),
+            producers.check(producer(0, 0), 1, || false),
             refused,
             "an epoch does not begin again"
         );
@@ -532,11 +543,11 @@ mod tests {
             );
         }
         producers.truncate(3);
-        assert_eq!(producers.check(producer(0, 3), 1, 0), Verdict::New);
-        assert_eq!(producers.check(producer(0, 2), 1, 0), held(2));
+        assert_eq!(producers.check(producer(0, 3), 1, || false), Verdict::New);
+        assert_eq!(producers.check(producer(0, 2), 1, || false), held(2));
         producers.truncate(0);
         assert_eq!(
-            producers.check(producer(0, 77), 1, 0),
+            producers.check(producer(0, 77), 1, || false),
             Verdict::New,
             "nothing is left of it"
         );
@@ -559,9 +570,9 @@ mod tests {
             Some(&(ID, 14)),
             "five committed ones and the new one are kept"
         );
-        assert_eq!(producers.check(producer(0, 14), 1, 0), held(14));
+        assert_eq!(producers.check(producer(0, 14), 1, || false), held(14));
         assert_eq!(
-            producers.check(producer(0, 13), 1, 0),
+            producers.check(producer(0, 13), 1, || false),
             Verdict::Refused(AppendError::Duplicate)
         );
     }
@@ -598,7 +609,7 @@ mod tests {
             batches.iter().filter_map(ProducerBatch::of).collect(),
             Vec::new(),
         );
-        assert_eq!(producers.check(producer(0, 3), 1, 0), Verdict::New);
-        assert_eq!(producers.check(producer(0, 1), 1, 0), held(1));
+        assert_eq!(producers.check(producer(0, 3), 1, || false), Verdict::New);
+        assert_eq!(producers.check(producer(0, 1), 1, || false), held(1));
     }
 }

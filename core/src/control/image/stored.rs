@@ -29,6 +29,7 @@ impl Image {
             identity,
             balancing,
             tenants,
+            deletions,
         } = self;
         serde_json::to_vec(&Self {
             cluster_id: *cluster_id,
@@ -45,6 +46,7 @@ impl Image {
             identity: *identity,
             balancing: balancing.clone(),
             tenants: tenants.clone(),
+            deletions: deletions.clone(),
         })
     }
 

@@ -8,10 +8,20 @@ use crate::record::{Batch, Producer};
 use crate::rules::{Rules, Weakening};
 
 impl Log {
-    pub(in crate::partition) fn check(&self, batch: &Batch, rules: Rules) -> Verdict {
+    /// `predates_topic` returns whether a Kafka producer may have written to a deleted topic of the
+    /// same name.
+    pub(in crate::partition) fn check(
+        &self,
+        batch: &Batch,
+        predates_topic: &dyn Fn(u64) -> bool,
+        rules: Rules,
+    ) -> Verdict {
         let is_open = |id| self.producers.transactions.open(id).is_some();
+        let sequence = || self.check_sequence(batch, predates_topic, rules);
         match batch.transaction() {
-            Some((producer, Part::Records)) => self.check_records(batch, producer, rules),
+            Some((producer, Part::Records)) => {
+                self.check_records(batch, producer, sequence(), rules)
+            }
             Some((producer, Part::Commit | Part::Abort)) => {
                 self.check_marker(batch, producer, rules)
             }
@@ -21,21 +31,35 @@ impl Log {
                 {
                     Verdict::Refused(NotInTransaction)
                 }
-                _ => self.check_sequence(batch, rules),
+                _ => sequence(),
             },
         }
     }
 
-    fn check_sequence(&self, batch: &Batch, rules: Rules) -> Verdict {
+    fn check_sequence(
+        &self,
+        batch: &Batch,
+        predates_topic: &dyn Fn(u64) -> bool,
+        rules: Rules,
+    ) -> Verdict {
         let producer = batch
             .producer()
             .filter(|_| !rules.without(Weakening::NoSequenceCheck));
         producer.map_or(Verdict::New, |producer| {
-            self.producers.check(producer, batch.count(), self.start)
+            let may_be_deleted =
+                || self.start > 0 || producer.kafka_number().is_some_and(predates_topic);
+            self.producers
+                .check(producer, batch.count(), may_be_deleted)
         })
     }
 
-    fn check_records(&self, batch: &Batch, producer: ProducerEpoch, rules: Rules) -> Verdict {
+    fn check_records(
+        &self,
+        batch: &Batch,
+        producer: ProducerEpoch,
+        sequence: Verdict,
+        rules: Rules,
+    ) -> Verdict {
         let is_checked = !rules.without(Weakening::UnverifiedTransactions);
 
         // A marker with a higher epoch fences the producer's earlier epochs (X3).
@@ -64,7 +88,7 @@ impl Log {
             None => batch.verified_for().is_some_and(has_not_ended),
         };
 
-        match self.check_sequence(batch, rules) {
+        match sequence {
             Verdict::New if is_checked && !belongs => Verdict::Refused(NotInTransaction),
             verdict => verdict,
         }
