@@ -382,6 +382,7 @@ impl Conversation {
             Api::SaslAuthenticate => self.authenticate(requests::sasl_message(request)?, to, v)?,
             _ if self.cx.is_authenticated().is_err() => return Err(Ended::Unknown),
             Api::Metadata => self.metadata(request, to, v).await?,
+            Api::DescribeTopicPartitions => self.describe_topic_partitions(request, to).await?,
             Api::FindCoordinator
             | Api::JoinGroup
             | Api::Heartbeat
@@ -414,6 +415,9 @@ impl Conversation {
             | Api::DescribeClientQuotas
             | Api::DescribeUserScramCredentials
             | Api::AlterUserScramCredentials
+            | Api::ListConfigResources
+            | Api::CreateAcls
+            | Api::DeleteAcls
             | Api::DescribeAcls => self.admin_request(head.api, request, to, v)?,
             Api::InitProducerId
             | Api::AddPartitionsToTxn

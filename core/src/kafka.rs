@@ -12,6 +12,7 @@ pub mod fetch_session;
 pub mod groups;
 mod repeats;
 pub mod requests;
+pub mod topic_partitions;
 pub mod transactions;
 
 use codec::{Malformed, Reader};
@@ -100,6 +101,14 @@ pub enum Api {
     DeleteRecords = 21,
     /// Returns the grants as access control entries.
     DescribeAcls = 29,
+    /// Refuses to create access control entries, because permissions belong to grants.
+    CreateAcls = 30,
+    /// Refuses to delete access control entries.
+    DeleteAcls = 31,
+    /// Lists the topics, brokers and groups that have settings.
+    ListConfigResources = 74,
+    /// Describes topics in pages.
+    DescribeTopicPartitions = 75,
     /// Returns no client quotas, because quotas belong to tenants.
     DescribeClientQuotas = 48,
     /// Returns the SCRAM users of all grants.
@@ -163,7 +172,7 @@ pub enum Api {
 impl Api {
     /// Every API with its oldest supported version, its newest supported version, and its first
     /// flexible version.
-    pub const ALL: [(Self, i16, i16, i16); 53] = [
+    pub const ALL: [(Self, i16, i16, i16); 57] = [
         (Self::Produce, 3, 13, 9),
         (Self::Fetch, 4, 17, 12),
         (Self::ListOffsets, 1, 10, 6),
@@ -188,6 +197,10 @@ impl Api {
         (Self::SaslAuthenticate, 0, 2, 2),
         (Self::DeleteRecords, 0, 2, 2),
         (Self::DescribeAcls, 1, 3, 2),
+        (Self::CreateAcls, 1, 3, 2),
+        (Self::DeleteAcls, 1, 3, 2),
+        (Self::ListConfigResources, 0, 1, 0),
+        (Self::DescribeTopicPartitions, 0, 0, 0),
         (Self::DescribeClientQuotas, 0, 1, 1),
         (Self::DescribeUserScramCredentials, 0, 0, 0),
         (Self::AlterUserScramCredentials, 0, 0, 0),

@@ -5,6 +5,7 @@ mod elections;
 mod partitions;
 mod reassignments;
 mod records;
+mod resources;
 
 use super::{Begun, Conversation, millis, now};
 use crate::service::admin::topic_to_manage;
@@ -17,7 +18,7 @@ use futures::future::BoxFuture;
 use pubsub_core::control::image::{Image, PartitionEntry};
 use pubsub_core::ids::BrokerId;
 use pubsub_core::kafka::answers::OfTopic;
-use pubsub_core::kafka::cluster::{CodedResult, users};
+use pubsub_core::kafka::cluster::{CodedResult, acls, users};
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::{Api, Code, HeadError};
 use pubsub_core::peer::{Change, TopicChange};
@@ -63,6 +64,11 @@ impl Conversation {
             Api::ListPartitionReassignments => self.list_reassignments(request, to),
             Api::DescribeCluster => self.describe_cluster(request, to, v),
             Api::DescribeAcls => self.describe_acls(request, to),
+            Api::CreateAcls | Api::DeleteAcls => {
+                let changes = acls::read_changes(request)?;
+                Ok(now(to, |to| acls::refuse_changes(to, api, &changes)))
+            }
+            Api::ListConfigResources => self.list_config_resources(request, to, v),
             Api::DescribeClientQuotas => Ok(now(to, users::no_quotas)),
             Api::DescribeUserScramCredentials => self.describe_scram_users(request, to),
             Api::AlterUserScramCredentials => {

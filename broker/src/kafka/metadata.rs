@@ -1,4 +1,5 @@
-//! `Metadata`: the brokers, topics and leaders, and the automatic creation of requested topics.
+//! `Metadata` and `DescribeTopicPartitions`: the brokers, topics and leaders, and the automatic
+//! creation of requested topics.
 
 use super::{Begun, Conversation, Ended, Kafka, deferred, now, outside, topic_code};
 use crate::service::Service;
@@ -10,7 +11,9 @@ use pubsub_core::kafka::Code;
 use pubsub_core::kafka::answers::{Metadata, Node, PartitionMetadata, TopicMetadata};
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::requests::{self, MetadataOptions, WantedTopics};
+use pubsub_core::kafka::topic_partitions::DescribeTopicPartitions;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use uuid::Uuid;
 
@@ -37,16 +40,8 @@ type Nodes = BTreeMap<BrokerId, Node>;
 impl Conversation {
     /// Describes topics, and the brokers that have a Kafka port.
     pub(super) async fn metadata(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
-        self.kafka.know_all().await;
         let (wanted, options) = requests::metadata(request, v)?;
-        // If this broker has no cluster metadata yet, close the connection so that the client tries
-        // another broker. An empty response would wrongly indicate that there are no topics.
-        let service = &self.kafka.service;
-        let image = match wanted {
-            WantedTopics::All => Box::pin(service.confirmed_image()).await,
-            WantedTopics::Names(_) | WantedTopics::Ids(_) => service.image().await,
-        };
-        let image = image.map_err(|_| Ended::NotJoined)?;
+        let image = self.image_for(&wanted).await?;
         let missing = match &wanted {
             WantedTopics::Names(names) if self.kafka.creates(options) => {
                 let creatable = names.iter().filter_map(|name| creatable(name));
@@ -74,6 +69,39 @@ impl Conversation {
                 .write(&mut to, v);
             to
         }))
+    }
+
+    pub(super) async fn describe_topic_partitions(
+        &self,
+        request: &mut Reader<'_>,
+        to: Writer,
+    ) -> Begun {
+        let request = DescribeTopicPartitions::read(request)?;
+        let wanted = match request.names.as_slice() {
+            [] => WantedTopics::All,
+            names => WantedTopics::Names(names.to_vec()),
+        };
+        let options = MetadataOptions {
+            allows_creation: false,
+            cluster_operations: false,
+            topic_operations: true,
+        };
+
+        let image = self.image_for(&wanted).await?;
+        let described = self.kafka.describe(&self.cx, &image, &wanted, options);
+        Ok(now(to, |to| request.respond(to, described.topics)))
+    }
+
+    /// If this broker has no cluster metadata yet, the error closes the connection, so that the
+    /// client tries another broker. An empty response would indicate that there are no topics.
+    async fn image_for(&self, wanted: &WantedTopics) -> Result<Arc<Image>, Ended> {
+        self.kafka.know_all().await;
+        let service = &self.kafka.service;
+        let image = match wanted {
+            WantedTopics::All => Box::pin(service.confirmed_image()).await,
+            WantedTopics::Names(_) | WantedTopics::Ids(_) => service.image().await,
+        };
+        image.map_err(|_| Ended::NotJoined)
     }
 
     /// Returns the live brokers whose address for Kafka clients is known.

@@ -99,7 +99,7 @@ pub struct Metadata {
 }
 
 /// The placeholder for authorized operations that were not requested.
-const OPERATIONS_OMITTED: i32 = i32::MIN;
+pub(super) const OPERATIONS_OMITTED: i32 = i32::MIN;
 
 impl Metadata {
     /// Writes the response.

@@ -2,6 +2,7 @@
 //! module, a parameter named `v` is the request's API version.
 
 pub mod group;
+pub mod resources;
 
 use crate::control::Extras;
 use crate::control::image::StoredConfig;

@@ -1,4 +1,4 @@
-//! DescribeAcls: presents grants as Kafka access control entries.
+//! Presents grants as read-only Kafka access control entries.
 //!
 //! A service account appears as the principal `ServiceAccount:namespace/name`, and the tokens of a
 //! grant appear as `Grant:name`. OIDC users and their groups appear as `OidcUser:issuer:name` and
@@ -9,8 +9,8 @@
 
 use super::{CodedResult, outcomes};
 use crate::access::{DEAD_LETTERS, GrantSpec, GrantSpecs, Permission};
-use crate::kafka::Code;
 use crate::kafka::codec::{Malformed, Reader, Writer};
+use crate::kafka::{Api, Code};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -213,6 +213,36 @@ fn permissions(grant: &GrantSpec) -> BTreeSet<(Resource, i8)> {
         }
     }
     all
+}
+
+/// Reads a CreateAcls or DeleteAcls request. An entry to create is encoded like a filter.
+///
+/// # Errors
+/// [`Malformed`].
+pub fn read_changes(from: &mut Reader<'_>) -> Result<Vec<Filter>, Malformed> {
+    let changes = from.list(|from| {
+        let change = Filter::read(from)?;
+        from.tags().map(|()| change)
+    })?;
+    Ok(changes.unwrap_or_default())
+}
+
+/// Writes a CreateAcls or DeleteAcls response that refuses every change, with the code of a Kafka
+/// cluster that keeps no ACLs.
+pub fn refuse_changes(to: &mut Writer, api: Api, changes: &[Filter]) {
+    let why = "Pubsub has grants instead of ACLs: use `pubsub grant set` and `pubsub grant delete`, \
+        or a Grant resource";
+    let refusal: CodedResult = Err((Code::SecurityDisabled, why.into()));
+
+    let mut write_outcome = outcomes();
+    to.i32(0).list(changes, |to, _| {
+        write_outcome(to, &refusal);
+        if api == Api::DeleteAcls {
+            to.list(&[(); 0], |_, ()| {});
+        }
+        to.tags();
+    });
+    to.tags();
 }
 
 /// Writes the DescribeAcls response, which contains either the selected entries or an error.

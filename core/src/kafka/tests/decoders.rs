@@ -45,6 +45,9 @@ fn layout(api: Api) -> &'static str {
         Api::ListPartitionReassignments => "i32 [ name indices ]",
         Api::DescribeCluster => "i8 i8:1- i8:2-",
         Api::DescribeAcls => "i8 name i8 name name i8 i8",
+        Api::CreateAcls | Api::DeleteAcls => "[ i8 name i8 name name i8 i8 ]",
+        Api::ListConfigResources => "bytes:1-",
+        Api::DescribeTopicPartitions => "[ name ] i32 i8 name i32",
         Api::DescribeClientQuotas => "[ name i8 name ] i8",
         Api::DescribeUserScramCredentials => "[ name ]",
         Api::AlterUserScramCredentials => "[ name i8 ] [ name i8 i32 bytes bytes ]",
@@ -142,6 +145,16 @@ fn decode(api: Api, from: &mut Reader<'_>, v: i16) -> Result<String, Malformed> 
             cluster::DescribeCluster::read(from, v).map(|read| text((read, "orders")))
         }
         Api::DescribeAcls => cluster::acls::Filter::read(from).map(text),
+        // The protocol requires a result for each entry, even a repeated one.
+        Api::CreateAcls | Api::DeleteAcls => {
+            cluster::acls::read_changes(from).map(|all| text(all.first()))
+        }
+        Api::ListConfigResources => {
+            admin::configs::resources::read(from, v).map(|read| text((read, "orders")))
+        }
+        Api::DescribeTopicPartitions => {
+            topic_partitions::DescribeTopicPartitions::read(from).map(text)
+        }
         Api::DescribeUserScramCredentials => cluster::users::read_described(from).map(text),
         Api::AlterUserScramCredentials => cluster::users::read_altered(from).map(text),
         Api::DescribeLogDirs => admin::describe_log_dirs(from).map(text),
