@@ -51,6 +51,7 @@ use pubsub_client::backup::Backup;
 use pubsub_client::transport::CallError;
 use pubsub_core::backup::CURSOR_MAX;
 use pubsub_core::control::image::TopicConfig;
+use pubsub_core::control::kafka_settings;
 use pubsub_core::ids::TopicId;
 use pubsub_core::limits::{DELAY_PARTITIONS, DELAY_TOPIC};
 use pubsub_core::wire::admin::TopicPatch;
@@ -479,7 +480,11 @@ async fn plan(outage: &Outage<'_>, named: &[String]) -> Result<Manifest, Failure
 
 /// Returns whether an older release would restore a topic without some of its settings.
 fn needs_level_10(config: &TopicConfig) -> bool {
-    config.index_keys() || TopicPatch::like(config).describes_values()
+    let settings = TopicPatch::like(config);
+    let mut kafka_names = settings.kafka_settings.keys();
+    config.index_keys()
+        || settings.describes_values()
+        || kafka_names.any(|name| kafka_settings::is_newer(name))
 }
 
 /// Returns whether a topic belongs to a schema registry. A tenant's has the tenant's prefix.

@@ -133,6 +133,8 @@ pub enum Feature {
     MemberAssignment,
     /// The image holds the names of the topics that were deleted last.
     DeletedNames,
+    /// A topic can have the settings that Kafka has added since version 4.2.
+    NewerKafkaSettings,
 }
 
 impl Feature {
@@ -199,6 +201,7 @@ impl Feature {
             | Self::ImageVersions
             | Self::MemberAssignment
             | Self::DeletedNames
+            | Self::NewerKafkaSettings
             | Self::ReservedSelectors => 10,
         }
     }

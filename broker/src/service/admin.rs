@@ -309,6 +309,14 @@ fn required_feature(service: &Service, change: &Change) -> Option<Feature> {
     if names_key_index(change) {
         return Some(Feature::KeyHistoryIndex);
     }
+    if let Change::Topic { extras, .. } = change
+        && extras
+            .edits
+            .keys()
+            .any(|name| control::kafka_settings::is_newer(name))
+    {
+        return Some(Feature::NewerKafkaSettings);
+    }
     if retention_groups(change).is_some() {
         return Some(Feature::GroupRetention);
     }

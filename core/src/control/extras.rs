@@ -98,6 +98,17 @@ impl Extras {
                 )));
             }
         }
+        if !image.has(Feature::NewerKafkaSettings)
+            && let Some(name) = config
+                .kafka_settings
+                .keys()
+                .find(|name| kafka_settings::is_newer(name))
+        {
+            let detail = format!(
+                "{name} is not available until about ten minutes after all brokers are upgraded"
+            );
+            return Err(Refusal::NotYet { detail });
+        }
         if !image.has(Feature::TopicExtras) && !kafka_settings::reduce_to_fields(&mut config) {
             let detail = "partitioner, dedup_window_ms and most Kafka settings are not available until about ten minutes \
                 after all brokers are upgraded";

@@ -90,6 +90,11 @@ pub struct Setting {
     pub default: String,
 }
 
+/// Returns whether storing a setting needs [`crate::feature::Feature::NewerKafkaSettings`].
+pub fn is_newer(name: &str) -> bool {
+    name == "errors.deadletterqueue.group.enable"
+}
+
 /// Returns every setting of a topic.
 pub fn describe(config: &StoredConfig) -> Vec<Setting> {
     let mut set = explicit(config);

@@ -51,7 +51,7 @@ const CODECS: Kind = Kind::Word(&["uncompressed", "zstd", "lz4", "snappy", "gzip
 const TIMESTAMPS: Kind = Kind::Word(&["CreateTime", "LogAppendTime"]);
 
 /// All settings, sorted by name.
-pub const DEFINITIONS: [Definition; 33] = [
+pub const DEFINITIONS: [Definition; 34] = [
     define(
         "cleanup.policy",
         Kind::Policies,
@@ -82,6 +82,12 @@ pub const DEFINITIONS: [Definition; 33] = [
         Kind::Long(0),
         "86400000",
         "log.cleaner.delete.retention.ms",
+    ),
+    define(
+        "errors.deadletterqueue.group.enable",
+        Kind::Boolean,
+        "false",
+        "",
     ),
     define(
         "file.delete.delay.ms",

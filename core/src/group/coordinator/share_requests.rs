@@ -6,7 +6,7 @@ use crate::Mono;
 use crate::group::kafka::share::{
     Operation, ShareReply, all_topics, configuration, queue_settings,
 };
-use crate::group::work::{Begin, SettingsChange};
+use crate::group::work::{Begin, DeadLetters, SettingsChange};
 use crate::group::{GroupError, Reader};
 use crate::ids::{GroupId, Offset, TopicId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -124,8 +124,15 @@ impl Groups {
         for queue in self.work.describe(group) {
             let id = QueueId::new(group, queue.topic);
             self.apply_defaults_to(&id)?;
-            self.work
-                .change_settings(&id, change.clone(), &mut self.next);
+
+            // A queue that is its own dead-letter topic would deliver failed records without end.
+            let mut change = change.clone();
+            let name = self.work.entry(id.topic).map(|entry| entry.name.clone());
+            let itself = name.or(queue.settings.topic_name).map(DeadLetters::Named);
+            change
+                .dead_letter_topic
+                .take_if(|to| Some(&*to) == itself.as_ref());
+            self.work.change_settings(&id, change, &mut self.next);
         }
         Ok(ShareReply::Done)
     }

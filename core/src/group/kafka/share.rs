@@ -7,7 +7,7 @@
 pub mod session;
 
 use super::{Profile, State, Summary};
-use crate::group::work::{Begin, Settings, SettingsChange};
+use crate::group::work::{Begin, DeadLetters, Settings, SettingsChange};
 use crate::ids::{ConsumerId, Offset, TopicId};
 use crate::selector::Selector;
 use serde::{Deserialize, Serialize};
@@ -114,6 +114,8 @@ pub fn is_configuration(selector: &Selector, defaults: &SettingsChange) -> bool 
         begin: defaults.begin.clone(),
         ack_wait_ms: defaults.ack_wait_ms,
         max_attempts: defaults.max_attempts,
+        dead_letter_topic: defaults.dead_letter_topic.clone(),
+        dead_letter_principal: defaults.dead_letter_principal.clone(),
         ..SettingsChange::default()
     };
     *selector == all_topics() && *defaults == known_to_kafka
@@ -132,8 +134,11 @@ pub fn configuration(selectors: Vec<(Selector, SettingsChange)>) -> SettingsChan
 pub fn in_effect(configured: SettingsChange, queues: &[&Settings]) -> SettingsChange {
     let all_from_start = common(queues, |it| it.from_end) == Some(false);
     let begin = all_from_start.then_some(Begin::Earliest);
+    let dead_letter_topic = common(queues, |it| it.dead_letter_topic.clone())
+        .map(|name| name.map_or(DeadLetters::Usual, DeadLetters::Named));
     SettingsChange {
         begin: configured.begin.or(begin),
+        dead_letter_topic: dead_letter_topic.or(configured.dead_letter_topic),
         ack_wait_ms: common(queues, |it| it.ack_wait_ms).or(configured.ack_wait_ms),
         max_attempts: common(queues, |it| it.max_attempts).or(configured.max_attempts),
         ..SettingsChange::default()

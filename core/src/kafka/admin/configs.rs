@@ -142,7 +142,7 @@ impl Config {
 
     /// Returns the source of the setting's own value.
     fn source(&self) -> i8 {
-        if self.name.starts_with(group::PREFIX) {
+        if group::is_changeable(self.name) {
             SET_FOR_GROUP
         } else {
             SET_FOR_TOPIC

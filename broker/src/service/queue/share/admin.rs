@@ -9,7 +9,7 @@ use crate::service::queue::share::{allow_share_groups, start_share_queues};
 use crate::service::read::offsets::find_offset;
 use crate::service::topics::Topic;
 use pubsub_core::group::kafka::share::{Operation, configuration, in_effect};
-use pubsub_core::group::work::SettingsChange;
+use pubsub_core::group::work::{DeadLetters, SettingsChange};
 use pubsub_core::group::{GroupError, requests};
 use pubsub_core::ids::{GroupId, Offset, TopicPartition};
 use pubsub_core::peer::Start;
@@ -42,7 +42,7 @@ pub(crate) async fn configure_share_group(
     service: &Service,
     cx: &Context,
     group: &GroupId,
-    change: SettingsChange,
+    mut change: SettingsChange,
     validate_only: bool,
 ) -> ServiceResult<()> {
     const ACTION: &str = "group.configure";
@@ -51,6 +51,11 @@ pub(crate) async fn configure_share_group(
     cx.audit_if_forbidden(ACTION, group.as_str(), allowed.await)?;
     if validate_only || change == SettingsChange::default() {
         return Ok(());
+    }
+
+    // Each write of a dead letter is authorized with these grants, also in later queues.
+    if matches!(change.dead_letter_topic, Some(DeadLetters::Named(_))) {
+        change.dead_letter_principal = cx.principal.to_store();
     }
 
     allow_share_groups(service).await?;
@@ -179,16 +184,32 @@ pub(in crate::service::queue) async fn may_configure_queues(
         cx.may_skip_retained(group, &image)?;
     }
 
+    let destination = match &change.dead_letter_topic {
+        Some(DeadLetters::Named(name)) => Some(name),
+        Some(DeadLetters::Usual) | None => None,
+    };
+    if let Some(destination) = destination {
+        cx.may_publish(destination.as_str())?;
+        cx.may_use_group(group.as_str())?;
+    }
+
+    // The original message would reveal the topic's name.
+    let anonymous = |error: ServiceError| {
+        let detail = "changing a group's settings needs a grant on each of its topics, with read \
+            or manage if the settings skip records, and read if they name a dead-letter topic";
+        ServiceError::new(error.code(), detail)
+    };
     for queue in &description.working_on {
         // The queue of a deleted topic keeps its settings for the next topic of that name.
         let name = image.topics.get(&queue.topic).map(|entry| &entry.name);
-        if let Some(name) = name.or(queue.settings.topic_name.as_ref()) {
-            cx.may_configure(name.as_str(), change).map_err(|error| {
-                // The original message would reveal the topic's name.
-                let detail = "changing a group's settings needs a grant on each of its topics, \
-                    with read or manage if the settings skip records";
-                ServiceError::new(error.code(), detail)
-            })?;
+        let Some(name) = name.or(queue.settings.topic_name.as_ref()) else {
+            continue;
+        };
+
+        cx.may_configure(name.as_str(), change).map_err(anonymous)?;
+        if destination.is_some() {
+            cx.may_consume(name.as_str(), Some(group))
+                .map_err(anonymous)?;
         }
     }
     Ok(())

@@ -46,7 +46,7 @@ struct Cut {
     end: Offset,
 }
 
-/// Reads the records of `taken`, until they exceed `bytes_max`.
+/// Reads the records of `taken` that fit into `bytes_max`. As in Kafka, the first batch always does.
 pub(super) async fn read(
     service: &Service,
     cx: &Context,
@@ -60,7 +60,7 @@ pub(super) async fn read(
         .memory
         .reserve(connection, batch_bytes, bytes_max, Instant::now());
     // Without memory, `bytes_max` is 0, and all jobs return to the queue.
-    let (lease, bytes_max) = reservation.await.unwrap_or_default();
+    let (lease, mut bytes_max) = reservation.await.unwrap_or_default();
 
     let mut by_partition: BTreeMap<u32, BTreeMap<Offset, (Receipt, u32)>> = BTreeMap::new();
     for job in taken {
@@ -83,6 +83,11 @@ pub(super) async fn read(
             let Some(cut) = read_once(service, cx, topic, at, wanted, left).await else {
                 break;
             };
+            if read.bytes > 0 && cut.bytes > left {
+                // Further reads would most likely be wasted too.
+                bytes_max = read.bytes;
+                break;
+            }
             let later = unread.split_off(&cut.end);
             read.add(partition, std::mem::replace(&mut unread, later), cut);
         }
@@ -145,11 +150,8 @@ fn cut_out(page: &Page, wanted: &BTreeSet<Offset>, bytes_max: usize) -> Result<C
         ..Cut::default()
     };
     for batch in &page.batches {
-        // Batches that were published over HTTP can become many times larger in Kafka's format.
-        if cut.bytes >= bytes_max {
-            break;
-        }
-        cut.end = cut.end.max(batch.end_offset());
+        let start = cut.end;
+        cut.end = start.max(batch.end_offset());
         let mut own = wanted.range(batch.base_offset()..batch.end_offset());
         if batch.is_marker() || own.next().is_none() {
             continue;
@@ -165,6 +167,12 @@ fn cut_out(page: &Page, wanted: &BTreeSet<Offset>, bytes_max: usize) -> Result<C
             (Thinned::Whole, _) => batch.to_kafka()?,
             (Thinned::Some(thinned), _) => thinned.to_kafka()?,
         };
+        // Batches that were published over HTTP can become many times larger in Kafka's format.
+        if cut.bytes > 0 && cut.bytes + converted.len() > bytes_max {
+            cut.end = start;
+            cut.present.retain(|offset| *offset < start);
+            break;
+        }
         cut.bytes += converted.len();
         cut.batches.push(converted);
     }

@@ -4,22 +4,27 @@ use super::{Config, Refused};
 use crate::control::Extras;
 use crate::control::kafka_settings::{Edit, Kind};
 use crate::group::kafka::share::{ATTEMPTS_DEFAULT, HEARTBEAT_MS, LOCK_MS_DEFAULT, SESSION_MS};
-use crate::group::work::{Begin, Lookback, SettingsChange};
+use crate::group::work::{Begin, DeadLetters, Lookback, SettingsChange};
+use crate::ids::TopicName;
 use crate::kafka::Code;
 use crate::limits::{WORK_ACK_WAIT_MS, WORK_ATTEMPTS_MAX};
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-/// The prefix of all settings of a group.
-pub(super) const PREFIX: &str = "share.";
-
+const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
+const COPIES_RECORDS: &str = "errors.deadletterqueue.copy.record.enable";
 const START: &str = "share.auto.offset.reset";
 const ATTEMPTS: &str = "share.delivery.count.limit";
 const LOCK: &str = "share.record.lock.duration.ms";
 
 /// The prefix of a value of [`START`] that has a duration.
 const BY_DURATION: &str = "by_duration:";
+
+/// Returns whether a group can have its own value for a setting.
+pub(super) fn is_changeable(name: &str) -> bool {
+    [DEAD_LETTER_TOPIC, START, ATTEMPTS, LOCK].contains(&name)
+}
 
 /// Returns all settings of a group that has stored `stored`.
 pub fn describe(stored: &SettingsChange) -> Vec<Config> {
@@ -28,7 +33,7 @@ pub fn describe(stored: &SettingsChange) -> Vec<Config> {
     let config = |name, kind, default: &dyn Display, set: Option<String>| Config {
         name,
         kind,
-        read_only: ![START, ATTEMPTS, LOCK].contains(&name),
+        read_only: !is_changeable(name),
         set: set.filter(|set| *set != default.to_string()),
         default: default.to_string(),
         default_name: "",
@@ -41,7 +46,13 @@ pub fn describe(stored: &SettingsChange) -> Vec<Config> {
     };
     let attempts = stored.max_attempts.map(|count| count.to_string());
     let lock = stored.ack_wait_ms.map(|ms| ms.to_string());
+    let dead_letter_topic = match &stored.dead_letter_topic {
+        Some(DeadLetters::Named(name)) => Some(name.to_string()),
+        Some(DeadLetters::Usual) | None => None,
+    };
     vec![
+        config(COPIES_RECORDS, Kind::Boolean, &true, None),
+        config(DEAD_LETTER_TOPIC, WORD, &"", dead_letter_topic),
         config(START, WORD, &"latest", start),
         config(ATTEMPTS, INT, &ATTEMPTS_DEFAULT, attempts),
         config("share.heartbeat.interval.ms", INT, &HEARTBEAT_MS, None),
@@ -79,6 +90,7 @@ pub fn change(extras: &Extras) -> Result<SettingsChange, Refused> {
 fn set(change: &mut SettingsChange, config: &Config, value: &str) -> Result<(), Refused> {
     let (lock_min, lock_max) = WORK_ACK_WAIT_MS;
     match (config.name, value) {
+        (DEAD_LETTER_TOPIC, _) => change.dead_letter_topic = Some(destination(value)?),
         (START, "earliest") => change.begin = Some(Begin::Earliest),
         (START, "latest") => change.begin = Some(Begin::Ends(Vec::new())),
         (START, _) => change.begin = Some(by_duration(value)?),
@@ -86,10 +98,22 @@ fn set(change: &mut SettingsChange, config: &Config, value: &str) -> Result<(), 
             change.max_attempts = Some(number(ATTEMPTS, value, 1..=WORK_ATTEMPTS_MAX)?);
         }
         (LOCK, _) => change.ack_wait_ms = Some(number(LOCK, value, lock_min..=lock_max)?),
-        _ if value == config.default => {}
+        _ if value.eq_ignore_ascii_case(&config.default) => {}
         (name, _) => return Err(invalid(name, &format!("is always {}", config.default))),
     }
     Ok(())
+}
+
+fn destination(value: &str) -> Result<DeadLetters, Refused> {
+    if value.is_empty() {
+        return Ok(DeadLetters::Usual);
+    }
+    if value.starts_with("__") {
+        return Err(invalid(DEAD_LETTER_TOPIC, "must not start with __"));
+    }
+    let name = TopicName::try_from(value);
+    let name = name.map_err(|error| invalid(DEAD_LETTER_TOPIC, &format!("is invalid: {error}")))?;
+    Ok(DeadLetters::Named(name))
 }
 
 fn by_duration(value: &str) -> Result<Begin, Refused> {
