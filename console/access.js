@@ -11,8 +11,8 @@ const each = (kind, names = []) => names.map((name) => `${kind} ${name}`);
 const listed = (names = []) => names.join(', ') || 'none';
 
 /** @param {[string, Grant]} entry @returns {Cell[]} */
-function row([name, { service_accounts: accounts = [], tokens = [], users, user_groups: teams, scram_users: logins = [], topics = [], groups, allow }]) {
-  const whom = [...accounts, ...each('user', users), ...each('user group', teams), ...logins.map((login) => `SCRAM user ${login.name}`), ...tokens.map(({ sha256 }) => `token ${sha256.slice(0, 8)}…`)];
+function row([name, { service_accounts: accounts = [], tokens = [], users, user_groups: teams, scram_users: logins = [], certificates, topics = [], groups, allow }]) {
+  const whom = [...accounts, ...each('user', users), ...each('user group', teams), ...logins.map((login) => `SCRAM user ${login.name}`), ...each('certificate', certificates), ...tokens.map(({ sha256 }) => `token ${sha256.slice(0, 8)}…`)];
   return [name, whom.join(', '), [...topics, ...each('group', groups)].join(', '), allow.join(', ')];
 }
 

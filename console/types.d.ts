@@ -131,7 +131,7 @@ type Overview = {
 type Permitted = { subject: string | null } & Record<'administer' | 'monitor' | 'create' | 'read' | 'publish' | 'manage', boolean>;
 
 type Principals = { service_accounts?: string[]; tokens?: { sha256: string }[]; users?: string[]; user_groups?: string[] };
-type Grant = Principals & { scram_users?: { name: string }[]; topics?: string[]; groups?: string[]; allow: string[] };
+type Grant = Principals & { scram_users?: { name: string }[]; certificates?: string[]; topics?: string[]; groups?: string[]; allow: string[] };
 type Quota = 'stored_bytes' | 'partitions' | 'publish_bytes_per_second' | 'read_bytes_per_second' | 'connections' | 'groups';
 type Tenant = { name: string; prefix: string; members?: Principals; quotas: Partial<Record<Quota, number>>; usage: Record<Quota, number> };
 

@@ -1,8 +1,10 @@
 //! Principals, and the grants that give them permissions.
 
 pub mod accounts;
+pub mod certificate;
 pub mod scram;
 
+use certificate::CertificateIdentity;
 use scram::{ScramIdentity, ScramUser};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -144,6 +146,9 @@ pub struct GrantSpec {
     /// Users that Kafka clients log in as with SCRAM. List a name twice to rotate its password.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub scram_users: Vec<ScramUser>,
+    /// Client certificates: a subject such as `CN=shop,O=Example`, a URI name such as a SPIFFE id, or a prefix followed by `*`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub certificates: Vec<String>,
     /// Topic names, or prefixes followed by `*`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub topics: Vec<String>,
@@ -223,6 +228,8 @@ pub enum Identity {
     User(Arc<User>),
     /// A SCRAM user of one or more grants.
     Scram(Arc<ScramIdentity>),
+    /// The holder of a client certificate.
+    Certificate(Arc<CertificateIdentity>),
 }
 
 impl Identity {
@@ -235,13 +242,13 @@ impl Identity {
         }
     }
 
-    /// Converts this identity to a [`Subject`]. Returns `None` for an OIDC or SCRAM user.
+    /// Converts this identity to a [`Subject`]. Returns `None` for a user or a certificate.
     pub fn into_subject(self) -> Option<Subject> {
         match self {
             Self::Administrator => Some(Subject::Administrator),
             Self::ServiceAccount(name) => Some(Subject::ServiceAccount(name)),
             Self::Token(sha256) => Some(Subject::Token(sha256)),
-            Self::User(_) | Self::Scram(_) => None,
+            Self::User(_) | Self::Scram(_) | Self::Certificate(_) => None,
         }
     }
 }
@@ -264,6 +271,7 @@ impl fmt::Display for Identity {
             Self::Token(sha256) => write!(f, "the token {}…", sha256.get(..8).unwrap_or_default()),
             Self::User(user) => write!(f, "user {}", user.name),
             Self::Scram(user) => write!(f, "SCRAM user {}", user.name),
+            Self::Certificate(holder) => write!(f, "certificate {}", holder.names.join(" / ")),
         }
     }
 }
@@ -491,7 +499,8 @@ impl GrantSpec {
             && self.tokens.is_empty()
             && self.users.is_empty()
             && self.user_groups.is_empty()
-            && self.scram_users.is_empty())
+            && self.scram_users.is_empty()
+            && self.certificates.is_empty())
     }
 
     /// Returns whether this grant uses anything that [`Grant`] lacks: users, user groups or the
@@ -509,19 +518,22 @@ impl GrantSpec {
             users,
             user_groups,
             scram_users,
+            certificates,
             topics,
             groups,
             allow,
         } = self;
         let fault = subjects_fault(service_accounts, tokens, users, user_groups)
             .or_else(|| scram::users_fault(scram_users))
+            .or_else(|| patterns_fault("certificates", certificates))
+            .or_else(|| certificate::names_fault(certificates))
             .or_else(|| patterns_fault("topics", topics))
             .or_else(|| patterns_fault("groups", groups));
         if fault.is_some() {
             return fault;
         }
         let fault = if !self.has_principals() {
-            "the grant applies to nobody: set service_accounts, tokens, users, user_groups or scram_users"
+            "the grant applies to nobody: set service_accounts, tokens, users, user_groups, scram_users or certificates"
         } else if allow.is_empty() || (topics.is_empty() && groups.is_empty()) {
             "the grant allows nothing: set topics or groups (* for all), and list the permitted actions in the \
              allow field"

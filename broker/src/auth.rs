@@ -1,8 +1,9 @@
-//! Authenticates callers by static tokens, by tickets that are signed with the cluster secret, and
-//! by the tokens of service accounts and OIDC users. [`pubsub_core::access::Rights`] decides what a
-//! caller may do.
+//! Authenticates callers by static tokens, by tickets that are signed with the cluster secret, by
+//! the tokens of service accounts and OIDC users, and by client certificates.
+//! [`pubsub_core::access::Rights`] decides what a caller may do.
 
 mod account;
+mod certificate;
 mod denied;
 mod end_user;
 mod jwt;
@@ -10,6 +11,7 @@ pub(crate) mod oidc;
 mod principal;
 pub(crate) mod scram;
 
+pub(crate) use certificate::ClientCertificate;
 pub(crate) use denied::Denied;
 pub(crate) use end_user::{EndUser, Scope};
 pub(crate) use oidc::LoginProvider;
@@ -459,7 +461,11 @@ impl Access {
     fn valid<'a>(&self, known: &'a Result<Credential, Denied>) -> Result<&'a Identity, Denied> {
         let credential = known.as_ref().map_err(Clone::clone)?;
         if crate::clock::wall_ms() >= credential.ends {
-            return Err(Denied::Unknown(jwt::EXPIRED.to_owned()));
+            let why = match credential.identity {
+                Identity::Certificate(_) => certificate::EXPIRED,
+                _ => jwt::EXPIRED,
+            };
+            return Err(Denied::Unknown(why.to_owned()));
         }
         self.check_origin(credential).map(|()| &credential.identity)
     }

@@ -170,6 +170,15 @@ pub struct Args {
     /// changes every 10 s.
     #[arg(long, env = "PUBSUB_TLS_DIR")]
     tls_dir: Option<PathBuf>,
+    /// File with the CA certificates (PEM) whose client certificates are accepted. Grants can then name those certificates. The
+    /// broker checks the file for changes every 10 s.
+    #[arg(
+        long,
+        env = "PUBSUB_TLS_CLIENT_CA_FILE",
+        value_name = "FILE",
+        requires = "tls_dir"
+    )]
+    tls_client_ca_file: Option<PathBuf>,
     /// Reject all unencrypted connections, including those between brokers. Every broker must run a version that supports TLS.
     #[arg(long, env = "PUBSUB_TLS_ONLY")]
     tls_only: bool,
@@ -313,6 +322,8 @@ pub struct Config {
     pub secret: Option<PeerSecret>,
     /// The directory that holds the TLS certificate which the broker presents to clients.
     pub tls_dir: Option<PathBuf>,
+    /// The file with the CAs of client certificates. With `None`, the broker asks for none.
+    pub tls_client_ca_file: Option<PathBuf>,
     /// Whether unencrypted connections are rejected.
     pub tls_only: bool,
     /// The feature level to request at startup.
@@ -486,6 +497,7 @@ impl Args {
             tls_dir: self
                 .tls_dir
                 .filter(|directory| !directory.as_os_str().is_empty()),
+            tls_client_ca_file: self.tls_client_ca_file,
             tls_only: self.tls_only,
             feature_level: self.feature_level,
             zone: zone(self.zone, self.zone_file)?,

@@ -160,7 +160,7 @@ impl Kafka {
             let encryption = encryption.clone();
             let cancel = cancel.clone();
             tokio::spawn(cancel.run_until_cancelled_owned(async move {
-                let Some((stream, via)) = greet(stream, from, &encryption).await else { return };
+                let Some((stream, via)) = greet(stream, from, &encryption, admitted.connection()).await else { return };
                 if encryption.only && !via.encrypted {
                     return tracing::info!(from = %via.from, "a Kafka connection without TLS was refused");
                 }
@@ -184,8 +184,12 @@ enum Ended {
     Frame(#[from] FrameError),
     #[error("{}", Denied::Undecided)]
     Undecided,
-    #[error("the client is not authenticated: use SASL PLAIN with a token as the password")]
+    #[error(
+        "the client is not authenticated: use SASL PLAIN with a token as the password, or a certificate from a CA in PUBSUB_TLS_CLIENT_CA_FILE"
+    )]
     Unknown,
+    #[error("the client certificate has expired, or no grant lists it any more")]
+    Certificate,
     #[error("authentication failed: {0}")]
     LoginFailed(Denied),
     #[error("{}", .0.0.detail)]
@@ -219,6 +223,8 @@ struct Conversation {
     /// authenticated, or if authentication is not required.
     login_deadline: Option<tokio::time::Instant>,
     sasl: sasl::Sasl,
+    /// Whether the client's certificate was unusable at its last request.
+    lacked_grant: bool,
     /// The client id from the request header.
     client: String,
     /// Keeps the appends to each partition in order. Used only on the outside port, which serves
@@ -237,18 +243,24 @@ struct Conversation {
 
 impl Conversation {
     async fn run(kafka: Kafka, via: Via, stream: Socket, connection: &Connection) {
-        let principal = kafka.service.access().who(None, Some(via));
+        let principal = kafka
+            .service
+            .access()
+            .who_connected(connection.certificate(), Some(via));
         let cx = Context {
             connection: Some(connection.clone()),
             ..Context::new(principal, "kafka", Some(via))
         };
-        let login_deadline = kafka
-            .service
-            .access()
-            .requires_token()
-            .then(sasl::login_deadline);
+        let mut login_deadline = None;
+        if cx.principal.identity().is_some() {
+            cx.audit("login", "cluster", None);
+        } else if kafka.service.access().requires_token() {
+            login_deadline = Some(sasl::login_deadline());
+        }
+
         let mut conversation = Self {
             kafka,
+            lacked_grant: cx.principal.has_unusable_certificate(),
             cx,
             login_deadline,
             sasl: sasl::Sasl::default(),
@@ -276,6 +288,7 @@ impl Conversation {
         let mut answers = FuturesOrdered::<BoxFuture<'static, Option<Pieces>>>::new();
         let mut outbox = Outbox::default();
         let mut closed = std::pin::pin!(connection.closed());
+        let mut expired = std::pin::pin!(connection.certificate_expired());
 
         // Close the connection when this broker loses contact with the group coordinators.
         // Otherwise pending requests would wait until the client's timeout.
@@ -320,6 +333,7 @@ impl Conversation {
                     answers.push_back(self.respond(reply, lease).boxed());
                 }
                 () = &mut closed => return Err(Ended::Stalled),
+                () = &mut expired => return Err(Ended::Certificate),
                 () = &mut cut_off => return Err(Ended::CutOff),
             }
         }
@@ -353,6 +367,7 @@ impl Conversation {
         if let Some(answer) = self.sasl_frame(frame)? {
             return Ok(Either::Left(answer));
         }
+        self.check_certificate()?;
         let (head, mut request) = match Head::read(frame) {
             Err(HeadError::NewerVersions { correlation }) => {
                 let refuse =
@@ -431,6 +446,17 @@ impl Conversation {
             api => self.group_request(api, request, to, v)?,
         };
         Ok(Either::Left(answer))
+    }
+
+    /// Ends the connection when its certificate loses its last grant. A client that connects without
+    /// a grant gets authorization errors instead, because it would report only a timeout otherwise.
+    fn check_certificate(&mut self) -> Result<(), Ended> {
+        let lacks_grant = self.cx.principal.has_unusable_certificate();
+        if lacks_grant && !self.lacked_grant {
+            return Err(Ended::Certificate);
+        }
+        self.lacked_grant = lacks_grant;
+        Ok(())
     }
 
     /// Returns owned copies of the service and context, for a response future that outlives this

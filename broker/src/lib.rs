@@ -467,7 +467,7 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
     let certificate = config
         .tls_dir
         .as_deref()
-        .map(Certificate::open)
+        .map(|directory| Certificate::open(directory, config.tls_client_ca_file.as_deref()))
         .transpose()?;
     clock::saved::resume(&config.data_dir);
     let shared = Shared::new(&config);

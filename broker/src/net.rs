@@ -1,5 +1,6 @@
 //! Listening sockets, HTTP serving and TLS.
 
+mod client_certificates;
 pub(crate) mod connection;
 pub(crate) mod descriptors;
 pub(crate) mod expiry;

@@ -302,6 +302,8 @@ tls:
   internalNames: true
   # Common name of an issued certificate, which Vault and Venafi require. It is added to the host names.
   commonName: ""
+  # Name of a Secret whose ca.crt has the CAs of client certificates. Grants can then name those certificates.
+  clientCaSecret: ""
 
 # The Kafka protocol.
 kafka:

@@ -65,6 +65,9 @@ pub(crate) struct SetArgs {
     /// Grant access to Kafka clients that log in through SCRAM with this user name and the password in this file
     #[arg(long, value_name = "NAME=FILE")]
     scram_user: Vec<String>,
+    /// Grant access to client certificates with this subject or URI name, such as CN=shop,O=Example or a SPIFFE id
+    #[arg(long, value_name = "NAME")]
+    certificate: Vec<String>,
     /// A topic that the grant covers, or a prefix such as 'invoices.*'
     #[arg(long, value_name = "TOPIC")]
     topic: Vec<String>,
@@ -112,6 +115,7 @@ pub(crate) async fn run(command: GrantCommand) -> Result<(), Failure> {
             for argument in &args.scram_user {
                 grant.scram_users.push(scram_user(argument)?);
             }
+            grant.certificates = args.certificate;
             grant.topics = args.topic;
             grant.groups = args.group;
             grant.allow = args.allow.into_iter().map(permission).collect();
@@ -181,6 +185,8 @@ fn listed(grants: &GrantSpecs) -> String {
         );
         let scram_users = grant.scram_users.iter();
         subjects.extend(scram_users.map(|user| format!("SCRAM user {}", user.name)));
+        let certificates = grant.certificates.iter();
+        subjects.extend(certificates.map(|name| format!("certificate {name}")));
         let allow: Vec<_> = grant.allow.iter().map(ToString::to_string).collect();
         rows.add_row([
             name.clone(),

@@ -11,7 +11,9 @@ use pubsub_api::access::scram::ScramVerifier;
 
 /// Returns the feature that a cluster needs to store this grant.
 pub fn required_feature(grant: &GrantSpec) -> Feature {
-    if !grant.scram_users.is_empty() {
+    if !grant.certificates.is_empty() {
+        Feature::ClientCertificates
+    } else if !grant.scram_users.is_empty() {
         Feature::ScramUsers
     } else if grant.is_extended() {
         Feature::ExtendedGrants

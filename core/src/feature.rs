@@ -135,6 +135,8 @@ pub enum Feature {
     DeletedNames,
     /// A topic can have the settings that Kafka has added since version 4.2.
     NewerKafkaSettings,
+    /// Grants can name client certificates, and brokers forward requests on their behalf.
+    ClientCertificates,
 }
 
 impl Feature {
@@ -202,6 +204,7 @@ impl Feature {
             | Self::MemberAssignment
             | Self::DeletedNames
             | Self::NewerKafkaSettings
+            | Self::ClientCertificates
             | Self::ReservedSelectors => 10,
         }
     }

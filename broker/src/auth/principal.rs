@@ -391,6 +391,9 @@ fn grant_for(subject: &Identity, what: What<'_>, allow: &str) -> String {
         Identity::Token(sha256) => format!("tokens [{{sha256: {sha256}}}]"),
         Identity::User(user) => format!("users [{}] (or userGroups)", user.name),
         Identity::Scram(user) => format!("scramUsers [{}]", user.name),
+        Identity::Certificate(holder) if !holder.names.is_empty() => {
+            format!("certificates [{:?}]", holder.names[0])
+        }
         _ => return "nobody may".to_owned(),
     };
     let names = match what {

@@ -9,6 +9,7 @@ use crate::auth::{Access, Principal, Via};
 use crate::http::route::Matched;
 use crate::http::serve::call::header_text;
 use crate::http::serve::query::{Query, decode};
+use crate::net::connection::Connection;
 use crate::service::access::authorization::Requires;
 use crate::service::context::Context;
 use crate::service::error::ServiceError;
@@ -24,10 +25,26 @@ const NOT_FOR_END_USERS: [&str; 3] = ["group_id", "consumer_id", "topics"];
 /// Authenticates a request. A token in the URL must be one for end users. It takes precedence, so
 /// that a session cookie in the same browser cannot lift the token's restrictions.
 pub(super) fn principal(access: &Access, request: &Request, via: Option<Via>) -> Principal {
-    match request.uri().query().and_then(token_in_query) {
-        Some(token) => access.end_user(&token, via),
-        None => access.who(token(request.headers()), via),
+    if let Some(token) = request.uri().query().and_then(token_in_query) {
+        return access.end_user(&token, via);
     }
+    let token = token(request.headers());
+    let connection = request.extensions().get::<Connection>();
+    let Some(connection) = connection.filter(|_| token.is_none() && !is_from_other_site(request))
+    else {
+        return access.who(token, via);
+    };
+
+    let principal = access.who_connected(connection.certificate(), via);
+    if principal.has_unusable_certificate() {
+        connection.drain();
+    }
+    principal
+}
+
+/// A browser presents its certificate for the requests of any page, unlike the session cookie.
+fn is_from_other_site(request: &Request) -> bool {
+    header_text(request.headers(), "sec-fetch-site") == "cross-site"
 }
 
 /// Returns the parameter `token`. This runs for every request, so it avoids a full [`Query`].

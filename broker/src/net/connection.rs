@@ -1,7 +1,9 @@
-//! Per-connection state for the memory budget, quotas and the connection limit.
+//! Per-connection state for authentication, the memory budget, quotas and the connection limit.
 
+use crate::auth::ClientCertificate;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 
@@ -15,6 +17,7 @@ struct State {
     draining: CancellationToken,
     /// The permit that counts this connection against its listener's limit on file descriptors.
     permit: Mutex<Option<OwnedSemaphorePermit>>,
+    certificate: OnceLock<ClientCertificate>,
     is_over_limit: bool,
     is_prompt: AtomicBool,
     tokens: Mutex<Vec<Arc<()>>>,
@@ -42,6 +45,24 @@ impl Connection {
     /// other requests.
     pub(crate) fn is_over_limit(&self) -> bool {
         self.0.is_over_limit
+    }
+
+    pub(super) fn set_certificate(&self, certificate: ClientCertificate) {
+        self.0.certificate.get_or_init(|| certificate);
+    }
+
+    pub(crate) fn certificate(&self) -> Option<&ClientCertificate> {
+        self.0.certificate.get()
+    }
+
+    /// Waits until the client's certificate has expired. Never completes if it has none.
+    pub(crate) async fn certificate_expired(&self) {
+        let Some(certificate) = self.certificate() else {
+            return std::future::pending().await;
+        };
+        let left_ms = u64::try_from(certificate.ends_ms - crate::clock::wall_ms()).unwrap_or(0);
+        // Boxed, because most connections have no certificate and should use little memory.
+        Box::pin(tokio::time::sleep(Duration::from_millis(left_ms))).await;
     }
 
     pub(super) fn has_permit(&self) -> bool {

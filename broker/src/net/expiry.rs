@@ -53,7 +53,7 @@ impl Validity {
 /// A certificate that this broker serves or trusts.
 #[derive(Clone, Debug)]
 pub(crate) struct Expiry {
-    /// `tls.crt`, `ca.crt`, or `oidc/NAME` for the CA of an OIDC issuer.
+    /// `tls.crt`, `ca.crt`, `client-ca`, or `oidc/NAME` for the CA of an OIDC issuer.
     pub(crate) name: String,
     pub(crate) validity: Validity,
 }

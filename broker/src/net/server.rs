@@ -85,7 +85,7 @@ where
         connections.spawn(async move {
             let handle = admitted.connection();
             let served = async {
-                let greeted = cancel.run_until_cancelled(greet(stream, from, &encryption)).await;
+                let greeted = cancel.run_until_cancelled(greet(stream, from, &encryption, handle)).await;
                 let Some((stream, via)) = greeted.flatten() else { return };
 
                 if encryption.only && !via.encrypted {
@@ -142,10 +142,17 @@ async fn serve_connection<S>(
             .into_owned()
     );
 
+    let ending = async {
+        tokio::select! {
+            biased;
+            () = handle.draining() => {}
+            () = handle.certificate_expired() => {}
+        }
+    };
     let served = tokio::select! {
         biased;
         served = &mut connection => served,
-        _ = when_woken(cancel.run_until_cancelled(handle.draining())) => {
+        _ = when_woken(cancel.run_until_cancelled(ending)) => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
@@ -200,12 +207,13 @@ pub(crate) async fn greet(
     stream: TcpStream,
     from: SocketAddr,
     encryption: &Encryption,
+    connection: &Connection,
 ) -> Option<(Socket, Via)> {
     let greeted = async {
         let mut first = [0];
         stream.peek(&mut first).await?;
         if first == [TLS_FIRST_BYTE] {
-            encryption.accept(stream).await
+            encryption.accept(stream, connection).await
         } else {
             Ok(Either::Left(stream))
         }
@@ -213,13 +221,22 @@ pub(crate) async fn greet(
     let stream = tokio::time::timeout(FIRST_BYTE_TIMEOUT, greeted)
         .await
         .ok()?
-        .inspect_err(|error| tracing::debug!(%error, "a TLS handshake failed"))
+        .inspect_err(|error| log_handshake(error, from))
         .ok()?;
     let via = Via {
         from: from.ip().to_canonical(),
         encrypted: matches!(stream, Either::Right(_)),
     };
     Some((stream, via))
+}
+
+fn log_handshake(error: &std::io::Error, from: SocketAddr) {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    if let Some(rustls::Error::InvalidCertificate(reason)) = cause {
+        tracing::info!(from = %from.ip(), %reason, "a client certificate was refused");
+    } else {
+        tracing::debug!(%error, "a TLS handshake failed");
+    }
 }
 
 /// Returns the response to a plain-text request on a port that requires TLS.

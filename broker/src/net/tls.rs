@@ -2,6 +2,8 @@
 //! key, and all other connections use a certificate. Encrypted and plain connections use the same
 //! port.
 
+use super::client_certificates::{self, Verifier};
+use super::connection::Connection;
 use super::expiry::{Expiry, Validity};
 use anyhow::{Context, anyhow};
 use jiff::Timestamp;
@@ -10,7 +12,7 @@ use pubsub_client::peer_tls::PeerTls;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{Acceptor, CertificateType, ClientHello};
+use rustls::server::{Acceptor, CertificateType, NoServerSessionStorage};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -45,44 +47,60 @@ pub(crate) struct Encryption {
 }
 
 impl Encryption {
-    /// Performs the server side of a TLS handshake.
+    /// Performs the server side of a TLS handshake, and stores the client's certificate in
+    /// `connection`.
     ///
     /// # Errors
     /// Fails if the client disconnects, does not trust this server, or requests something that is
     /// not offered.
-    pub(crate) async fn accept(&self, stream: TcpStream) -> io::Result<Socket> {
+    pub(crate) async fn accept(
+        &self,
+        stream: TcpStream,
+        connection: &Connection,
+    ) -> io::Result<Socket> {
         let mut greeted = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
-        match self.offer(&greeted.client_hello()) {
-            Some(config) => Ok(Either::Right(greeted.into_stream(config).await?)),
-            None => {
-                greeted.io.write_all(NO_TLS).await?;
-                Err(io::Error::new(
-                    io::ErrorKind::Unsupported,
-                    "no certificate is configured",
-                ))
-            }
-        }
-    }
-
-    fn offer(&self, hello: &ClientHello<'_>) -> Option<Arc<ServerConfig>> {
         // A client that accepts only a raw public key must be one of the cluster's own processes,
         // because no other client makes that request.
-        if hello.server_cert_types() == Some(&[CertificateType::RawPublicKey]) {
-            return self.cluster.as_ref().map(PeerTls::server);
+        let is_of_cluster =
+            greeted.client_hello().server_cert_types() == Some(&[CertificateType::RawPublicKey]);
+        let config = if is_of_cluster {
+            self.cluster.as_ref().map(PeerTls::server)
+        } else {
+            self.certificate.as_ref().map(|it| it.borrow().clone())
+        };
+        let Some(config) = config else {
+            greeted.io.write_all(NO_TLS).await?;
+            return Err(io::Error::new(
+                io::ErrorKind::Unsupported,
+                "no certificate is configured",
+            ));
+        };
+
+        let stream = greeted.into_stream(config).await?;
+        if !is_of_cluster
+            && let Some([verified, ..]) = stream.get_ref().1.peer_certificates()
+            && let Some(certificate) = client_certificates::describe(verified)
+        {
+            connection.set_certificate(certificate);
         }
-        self.certificate
-            .as_ref()
-            .map(|current| current.borrow().clone())
+        Ok(Either::Right(stream))
     }
 }
 
-/// The contents of the certificate file and the key file.
-type Files = [Vec<u8>; 2];
+/// The contents of the PEM files.
+#[derive(PartialEq)]
+struct Files {
+    certificate: Vec<u8>,
+    key: Vec<u8>,
+    client_ca: Option<Vec<u8>>,
+}
 
 /// A TLS certificate that is loaded from the files `tls.crt` and `tls.key` in a directory. Another
 /// program renews these files.
 pub(crate) struct Certificate {
     directory: PathBuf,
+    /// The file with the CAs of client certificates, if those are accepted.
+    client_ca: Option<PathBuf>,
     /// The most recently read file contents, whether or not they are valid.
     seen: Files,
     offered: watch::Sender<Arc<ServerConfig>>,
@@ -104,11 +122,12 @@ impl Certificate {
     ///
     /// # Errors
     /// The error names the file that can't be used.
-    pub(crate) fn open(directory: &Path) -> anyhow::Result<Self> {
-        let seen = read(directory)?;
+    pub(crate) fn open(directory: &Path, client_ca: Option<&Path>) -> anyhow::Result<Self> {
+        let seen = read(directory, client_ca)?;
         let loaded = load(&seen, directory)?;
         let certificate = Self {
             directory: directory.to_owned(),
+            client_ca: client_ca.map(Path::to_owned),
             seen,
             offered: watch::Sender::new(loaded.config),
             validity: loaded.validity,
@@ -149,7 +168,7 @@ impl Certificate {
     }
 
     fn reload_if_changed(&mut self, now: Timestamp) {
-        let fresh = match read(&self.directory) {
+        let fresh = match read(&self.directory, self.client_ca.as_deref()) {
             Ok(fresh) if fresh == self.seen => return,
             Ok(fresh) => fresh,
             Err(error) => {
@@ -193,6 +212,10 @@ impl Certificate {
         let files = [
             ("tls.crt", self.validity),
             ("ca.crt", Validity::of_bundle(&authority)),
+            (
+                "client-ca",
+                self.seen.client_ca.as_deref().and_then(Validity::of_bundle),
+            ),
         ];
         let expiries = files.into_iter().filter_map(|(name, validity)| {
             Some(Expiry {
@@ -205,39 +228,51 @@ impl Certificate {
 }
 
 fn load(files: &Files, directory: &Path) -> anyhow::Result<Loaded> {
-    let [certificate, _] = files;
     Ok(Loaded {
         config: Arc::new(config(files, directory)?),
-        validity: Validity::of_chain(certificate),
+        validity: Validity::of_chain(&files.certificate),
     })
 }
 
-fn read(directory: &Path) -> anyhow::Result<Files> {
-    let read = |name| {
-        let file = directory.join(name);
-        std::fs::read(&file)
-            .with_context(|| format!("can't read {} (PUBSUB_TLS_DIR)", file.display()))
+fn read(directory: &Path, client_ca: Option<&Path>) -> anyhow::Result<Files> {
+    let read = |file: &Path, setting: &str| {
+        std::fs::read(file).with_context(|| format!("can't read {} ({setting})", file.display()))
     };
-    Ok([read("tls.crt")?, read("tls.key")?])
+    let client_ca = client_ca.map(|file| read(file, "PUBSUB_TLS_CLIENT_CA_FILE"));
+    Ok(Files {
+        certificate: read(&directory.join("tls.crt"), "PUBSUB_TLS_DIR")?,
+        key: read(&directory.join("tls.key"), "PUBSUB_TLS_DIR")?,
+        client_ca: client_ca.transpose()?,
+    })
 }
 
-fn config([certificate, key]: &Files, directory: &Path) -> anyhow::Result<ServerConfig> {
+fn config(files: &Files, directory: &Path) -> anyhow::Result<ServerConfig> {
     let place = directory.display();
-    let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(certificate)
+    let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(&files.certificate)
         .collect::<Result<_, _>>()
         .with_context(|| format!("{place}/tls.crt is not a PEM certificate"))?;
-    let key = PrivateKeyDer::from_pem_slice(key)
+    let key = PrivateKeyDer::from_pem_slice(&files.key)
         .with_context(|| format!("{place}/tls.key is not a PEM private key"))?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder =
-        ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    let mut config = builder
-        .with_no_client_auth()
-        .with_single_cert(chain, key)
-        .map_err(|error| {
-            let message = format!("{place}: tls.crt and tls.key can't be used together: {error}");
-            anyhow!(with_advice(message, &error))
-        })?;
+    let builder = ServerConfig::builder_with_provider(provider.clone())
+        .with_safe_default_protocol_versions()?;
+    let builder = match &files.client_ca {
+        Some(pem) => {
+            let verifier =
+                Verifier::new(pem, &provider).context("can't use PUBSUB_TLS_CLIENT_CA_FILE")?;
+            builder.with_client_cert_verifier(Arc::new(verifier))
+        }
+        None => builder.with_no_client_auth(),
+    };
+
+    let mut config = builder.with_single_cert(chain, key).map_err(|error| {
+        let message = format!("{place}: tls.crt and tls.key can't be used together: {error}");
+        anyhow!(with_advice(message, &error))
+    })?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    if files.client_ca.is_some() {
+        // A resumed session would keep its certificate, even after the client has renewed that.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+    }
     Ok(config)
 }

@@ -4,7 +4,7 @@
 //! silently drop it. A backup gets the oldest version that can hold its content, so that it stays
 //! usable after a rollback.
 
-use pubsub_core::access::GrantSpec;
+use pubsub_core::access::{GrantSpec, Identity};
 use pubsub_core::backup::Progress;
 use pubsub_core::control::image::TopicConfig;
 use pubsub_core::wire::tenants::Tenant;
@@ -51,6 +51,7 @@ pub(super) fn needs_queue_format(settings: &WorkSettings) -> bool {
         // A selector also stores a value that is the default.
         || settings.fair.is_some()
         || settings.max_in_flight_per_key.is_some()
+        || matches!(settings.dead_letter_principal, Some(Identity::Certificate(_)))
 }
 
 // These lists are the fields of versions 2 and 3, so they never change. A newer field is not

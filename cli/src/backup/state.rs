@@ -33,6 +33,9 @@ pub(super) async fn save<'a>(
         if grants.values().any(is_extended_grant) {
             manifest.extend_format();
         }
+        if grants.values().any(|grant| !grant.certificates.is_empty()) {
+            manifest.extend_format_for_queues();
+        }
         manifest.grants = to.write_lines("grants.jsonl".into(), grants).await?;
 
         let tenants = admin.tenants().await?;

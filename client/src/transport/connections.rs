@@ -47,7 +47,12 @@ impl Connections {
                 .no_proxy()
                 .redirect(reqwest::redirect::Policy::none())
                 .connect_timeout(config.connect_timeout)
-                .user_agent(concat!("pubsub-client/", env!("CARGO_PKG_VERSION")))
+                // The suffix distinguishes this client from release 0.4.0, for which brokers omit some fields.
+                .user_agent(concat!(
+                    "pubsub-client/",
+                    env!("CARGO_PKG_VERSION"),
+                    " (Rust)"
+                ))
                 .build()
                 .map_err(ConnectError::Http)
         };

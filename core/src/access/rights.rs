@@ -74,6 +74,10 @@ impl Rights {
         for (name, it) in grants {
             let is_listed = match identity {
                 Identity::Scram(caller) => it.scram_users.iter().any(|user| user.is(caller)),
+                Identity::Certificate(caller) => caller
+                    .names
+                    .iter()
+                    .any(|name| any_fits(&it.certificates, name)),
                 _ => rights.admit(
                     identity,
                     (&it.service_accounts, &it.tokens, &it.users, &it.user_groups),

@@ -22,7 +22,9 @@ fn check_level(image: &Image, level: u16) -> Result<(), Refusal> {
     if image.feature_level >= level {
         return Ok(());
     }
-    let which = if level >= Feature::ScramUsers.level() {
+    let which = if level >= Feature::ClientCertificates.level() {
+        "grants with certificates"
+    } else if level >= Feature::ScramUsers.level() {
         "grants with scram_users"
     } else if level > Feature::Grants.level() {
         "grants with users, user_groups or monitor"

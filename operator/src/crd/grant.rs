@@ -62,6 +62,10 @@ pub struct GrantSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
     pub scram_users: Vec<GrantScramUser>,
+    /// Client certificates, by subject (CN=shop,O=Example) or URI name, such as a SPIFFE id. A name can end in *.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 200))]
+    pub certificates: Vec<String>,
     /// Topic names, or prefixes such as invoices.* (in a tenant, they get the tenant's prefix).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 200))]
@@ -151,6 +155,7 @@ impl From<&GrantSpec> for access::GrantSpec {
         grant.users.clone_from(&spec.users);
         grant.user_groups.clone_from(&spec.user_groups);
         grant.scram_users = spec.scram_users.iter().map(scram_user).collect();
+        grant.certificates.clone_from(&spec.certificates);
         grant.topics.clone_from(&spec.topics);
         grant.groups.clone_from(&spec.groups);
         grant.allow = spec.allow.iter().map(permission).collect();

@@ -102,6 +102,7 @@ fn confined(object: &Grant, prefix: &str) -> Planned {
         &grant.service_accounts,
         &grant.users,
         &grant.user_groups,
+        &grant.certificates,
         &grant.topics,
         &grant.groups,
     ];

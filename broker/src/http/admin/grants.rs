@@ -18,8 +18,10 @@ use serde_json::{Value, json};
 /// The user agent prefixes of older Rust clients. These clients cannot parse users, user groups or
 /// the `monitor` permission in a grant, so responses to them omit those parts.
 const OLDER_CLIENTS: [&str; 2] = ["pubsub-client/0.1.", "pubsub-client/0.2."];
-/// The user agent prefix of the Rust client that can parse all of a grant but its SCRAM users.
+/// The user agent prefix of the Rust client that can parse neither SCRAM users nor certificates.
 const CLIENT_WITHOUT_SCRAM: &str = "pubsub-client/0.3.";
+/// The whole user agent of the Rust client that can parse all of a grant but its certificates.
+const CLIENT_WITHOUT_CERTIFICATES: &str = "pubsub-client/0.4.0";
 
 /// Lists all grants by name. A grant gives tokens, service accounts or OIDC users permissions on topics and groups.
 #[utoipa::path(
@@ -40,14 +42,15 @@ pub(crate) async fn list(State(app): State<App>, call: Call) -> ServiceResult<Js
     };
 
     let agent = header_text(&call.headers, header::USER_AGENT);
-    if OLDER_CLIENTS.iter().any(|client| agent.starts_with(client)) {
-        grants
-            .values_mut()
-            .for_each(|grant| *grant = grant.to_grant().into());
-    } else if agent.starts_with(CLIENT_WITHOUT_SCRAM) {
-        grants
-            .values_mut()
-            .for_each(|grant| grant.scram_users.clear());
+    for grant in grants.values_mut() {
+        if OLDER_CLIENTS.iter().any(|client| agent.starts_with(client)) {
+            *grant = grant.to_grant().into();
+        } else if agent.starts_with(CLIENT_WITHOUT_SCRAM) {
+            grant.scram_users.clear();
+            grant.certificates.clear();
+        } else if agent == CLIENT_WITHOUT_CERTIFICATES {
+            grant.certificates.clear();
+        }
     }
     Ok(Json(grants))
 }

@@ -12,6 +12,7 @@ use crate::service::queue::dead_letters::{principal_to_store, work_status};
 use crate::service::read::offsets::find_offset;
 use crate::service::topics::Topic;
 use futures::future::try_join_all;
+use pubsub_core::access::Identity;
 use pubsub_core::feature::Feature;
 use pubsub_core::group::requests;
 use pubsub_core::group::work::warnings::{self, Before};
@@ -98,9 +99,13 @@ pub(in crate::service) async fn require_levels(
 ) -> ServiceResult<()> {
     service.allow_queues().await?;
 
-    if request.dead_letter_principal.is_some() {
+    if let Some(principal) = &request.dead_letter_principal {
+        let feature = match principal {
+            Identity::Certificate(_) => Feature::ClientCertificates,
+            _ => Feature::Backups,
+        };
         service
-            .require_level(Feature::Backups, "the setting dead_letter_principal")
+            .require_level(feature, "the setting dead_letter_principal")
             .await?;
     }
     for (name, level) in request.levels() {

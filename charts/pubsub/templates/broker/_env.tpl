@@ -78,6 +78,10 @@
 {{- if .Values.tls.enabled }}
 - {name: PUBSUB_TLS_DIR, value: /tls}
 {{- end }}
+{{- if .Values.tls.clientCaSecret }}
+{{- if not .Values.tls.enabled }}{{ fail "tls.clientCaSecret needs tls.enabled=true" }}{{ end }}
+- {name: PUBSUB_TLS_CLIENT_CA_FILE, value: /client-ca/ca.crt}
+{{- end }}
 {{- if .Values.kafka.enabled }}
 - {name: PUBSUB_KAFKA_PORT, value: "9092"}
 {{- end }}

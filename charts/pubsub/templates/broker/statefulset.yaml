@@ -125,6 +125,9 @@ spec:
             {{- if .Values.tls.enabled }}
             - {name: tls, mountPath: /tls, readOnly: true}
             {{- end }}
+            {{- if .Values.tls.clientCaSecret }}
+            - {name: client-ca, mountPath: /client-ca, readOnly: true}
+            {{- end }}
             {{- with include "pubsub.oidcMounts" . }}{{ trim . | nindent 12 }}{{ end }}
       {{- if or .Values.broker.zoneFromNode .Values.tls.enabled (include "pubsub.oidcVolumes" .) (not .Values.persistence.enabled) }}
       volumes:
@@ -133,6 +136,10 @@ spec:
         {{- if .Values.tls.enabled }}
         - name: tls
           secret: {secretName: {{ include "pubsub.tlsSecret" . }}}
+        {{- end }}
+        {{- with .Values.tls.clientCaSecret }}
+        - name: client-ca
+          secret: {secretName: {{ quote . }}, items: [{key: ca.crt, path: ca.crt}]}
         {{- end }}
         {{- with include "pubsub.oidcVolumes" . }}{{ trim . | nindent 8 }}{{ end }}
         {{- if not .Values.persistence.enabled }}

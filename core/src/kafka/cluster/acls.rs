@@ -2,7 +2,7 @@
 //!
 //! A service account appears as the principal `ServiceAccount:namespace/name`, and the tokens of a
 //! grant appear as `Grant:name`. OIDC users and their groups appear as `OidcUser:issuer:name` and
-//! `OidcGroup:issuer:name`, and SCRAM users as `ScramUser:name`.
+//! `OidcGroup:issuer:name`, SCRAM users as `ScramUser:name`, and certificates as `Certificate:name`.
 //!
 //! The principal type `User` is deliberately not used. MirrorMaker can copy these entries to a
 //! Kafka cluster, where `User` entries could grant permissions by accident.
@@ -152,6 +152,7 @@ fn principals(name: &str, grant: &GrantSpec) -> Vec<Arc<str>> {
         ("ServiceAccount", &grant.service_accounts),
         ("OidcUser", &grant.users),
         ("OidcGroup", &grant.user_groups),
+        ("Certificate", &grant.certificates),
     ];
     let named = lists
         .into_iter()
