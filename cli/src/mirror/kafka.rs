@@ -12,6 +12,7 @@ mod groups;
 mod layout;
 mod offsets;
 mod options;
+mod quota;
 mod sasl;
 mod stillness;
 mod topics;
@@ -35,6 +36,7 @@ pub(super) struct Kafka {
     client: Client,
     groups: Groups,
     stillness: Stillness,
+    allows_unclean_elections: bool,
     /// The topics that were compacted at the last listing.
     compacted: RefCell<BTreeSet<TopicName>>,
 }
@@ -54,12 +56,17 @@ impl Kafka {
             client: Client::new(options),
             groups: Groups::default(),
             stillness: Stillness::default(),
+            allows_unclean_elections: args.source_allow_unclean_elections,
             compacted: RefCell::default(),
         })
     }
 
     pub(super) async fn topics(&self) -> Result<SourceTopics, Failure> {
-        let listed = topics::list(&self.client).await?;
+        let mut listed = topics::list(&self.client).await?;
+        for topic in &mut listed.topics {
+            topic.settings.config.unclean_election &= !self.allows_unclean_elections;
+        }
+
         let compacted = listed.topics.iter().filter(|it| it.settings.config.compact);
         *self.compacted.borrow_mut() = compacted.map(|it| it.name.clone()).collect();
         Ok(listed)

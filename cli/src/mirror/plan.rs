@@ -36,7 +36,8 @@ const DELETED: &str = "the source's topic was deleted; delete the mirror too, or
 const HIDDEN: &str = "the source does not show the topic or its settings; check the permissions of \
     the source's credentials, and keep the mirror";
 const UNCLEAN: &str = "the source allows unclean elections, which can give an offset to another \
-    record; turn them off for the source's topic";
+    record; turn them off for the source's topic, or for Kafka, accept that risk with \
+    --source-allow-unclean-elections";
 const SWITCHED: &str = "other topics were promoted; to create mirrors, leave those out of --topic";
 const LEFT_WRITABLE: &str = "both clusters accept writes, because the source's topic was promoted \
     while the target's stayed writable; keep clients away from the target, save the records that \

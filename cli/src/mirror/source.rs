@@ -70,7 +70,7 @@ impl Source {
         }
         if args.kafka.is_used() {
             return Err(Failure::usage(
-                "SASL and client certificates need a --source that starts with kafka:// or kafka+tls://",
+                "SASL, client certificates and --source-allow-unclean-elections need a --source that starts with kafka:// or kafka+tls://",
             ));
         }
 

@@ -262,7 +262,12 @@ pub fn mirrored(values: &BTreeMap<String, String>) -> Result<StoredConfig, Strin
             && let Some(value) = values.get(name)
             && value != default
         {
-            edits.insert(name.to_owned(), Edit::Set(value.clone()));
+            let value = match (name, value.as_str()) {
+                // Redpanda reports this if it keeps tombstones forever.
+                ("delete.retention.ms", "-1") => i64::MAX.to_string(),
+                _ => value.clone(),
+            };
+            edits.insert(name.to_owned(), Edit::Set(value));
         }
     }
 

@@ -4,6 +4,7 @@ use super::connection::{Body, Connection, Response};
 use super::error::Error;
 use super::layout::{self, Layout};
 use super::options::{Address, Options};
+use super::quota::FetchLimit;
 use super::sasl;
 use crate::signals::say;
 use pubsub_core::kafka::Api;
@@ -27,9 +28,12 @@ pub(super) struct Client {
     options: Options,
     /// A request takes its connection out, so that cancelling the request closes the connection.
     idle: RefCell<BTreeMap<Address, Vec<Connection>>>,
-    lost_connections: Cell<u64>,
+    term: Cell<u64>,
+    pub(super) fetch_limit: FetchLimit,
     /// Locked during a refresh, so that concurrent callers share one.
     layout: Mutex<Option<Rc<Layout>>>,
+    /// The outdated layout, until a refresh succeeds.
+    previous: Cell<Option<Rc<Layout>>>,
     is_outdated: Cell<bool>,
     /// The brokers to ask for the layout. One that fails moves to the end.
     contacts: RefCell<Vec<Address>>,
@@ -42,8 +46,10 @@ impl Client {
             contacts: RefCell::new(options.bootstrap.clone()),
             options,
             idle: RefCell::default(),
-            lost_connections: Cell::default(),
+            term: Cell::default(),
+            fetch_limit: FetchLimit::default(),
             layout: Mutex::default(),
+            previous: Cell::default(),
             is_outdated: Cell::new(true),
             warnings: RefCell::default(),
         }
@@ -78,7 +84,7 @@ impl Client {
                 self.keep(broker, connection);
                 return Ok(response);
             }
-            self.lost_connections.update(|count| count + 1);
+            self.term.update(|term| term + 1);
         }
 
         let connection = timeout(CONNECT_TIMEOUT, self.connect(broker)).await;
@@ -105,9 +111,10 @@ impl Client {
         }
     }
 
-    /// Returns how many connections have failed after they had worked.
-    pub(super) fn lost_connections(&self) -> u64 {
-        self.lost_connections.get()
+    /// Returns a number that changes when a log may have lost records: with a new leader, or after
+    /// a restart. Kafka does not identify its processes, but no connection survives a restart.
+    pub(super) fn term(&self) -> u64 {
+        self.term.get()
     }
 
     /// Returns the broker that most recently described the cluster.
@@ -118,14 +125,23 @@ impl Client {
     /// Returns the layout, which is requested again only after a partition has failed.
     pub(super) async fn layout(&self) -> Result<Rc<Layout>, Error> {
         let mut known = self.layout.lock().await;
-        if self.is_outdated.replace(false) {
-            *known = None;
+        if self.is_outdated.replace(false)
+            && let Some(outdated) = known.take()
+        {
+            self.previous.set(Some(outdated));
         }
         if let Some(layout) = known.as_ref() {
             return Ok(Rc::clone(layout));
         }
 
         let layout = Rc::new(self.request_layout().await?);
+        if self
+            .previous
+            .take()
+            .is_some_and(|it| layout.has_other_leaders(&it))
+        {
+            self.term.update(|term| term + 1);
+        }
         self.remember(&layout);
         *known = Some(Rc::clone(&layout));
         Ok(layout)

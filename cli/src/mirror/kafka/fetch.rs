@@ -2,6 +2,7 @@
 
 use super::batches::Fetched;
 use super::client::Client;
+use super::connection::Response;
 use super::error::{Error, check};
 use super::layout::{Layout, Results, runs};
 use super::offsets::{self, Bound};
@@ -15,6 +16,7 @@ use pubsub_core::kafka::{Api, Code};
 use pubsub_core::mirror::wire::{ItemResult, Position};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
 use uuid::Uuid;
 
 /// The first version that can return Zstandard batches.
@@ -23,6 +25,11 @@ const BY_NAME: i16 = 10;
 const BY_ID: i16 = 13;
 /// A read waits for all its leaders, so an idle one delays the others' records by up to this long.
 const WAIT_MAX: Duration = Duration::from_millis(500);
+/// How long a fetch that does not wait for new records may take to read from tiered storage. Kafka
+/// 3.7 cancels such a read when the fetch's time is over.
+const TIERED_WAIT: Duration = Duration::from_secs(10);
+/// How long a fetch is repeated while Kafka throttles it. A quota's window is 11 s by default.
+const THROTTLED_MAX: Duration = Duration::from_secs(60);
 
 /// The result for a partition. `None` means that the offset is outside the log.
 type Found = ItemResult<Option<Fetched>>;
@@ -61,8 +68,7 @@ pub(super) async fn pages(
     }
 
     let now_ms = jiff::Timestamp::now().as_millisecond();
-    // Kafka does not identify its processes, but no connection survives a restart.
-    let term = Some(client.lost_connections());
+    let term = Some(client.term());
     let page = |(from, found): (Offset, Found)| -> ItemResult<Page> {
         let page = match found? {
             Some(fetched) => fetched.page(from, now_ms),
@@ -159,15 +165,14 @@ async fn fetch(
     let layout = client.layout().await?;
     let layout: &Layout = &layout;
     let shares = layout.by_leader(positions);
-    let bytes_max = i32::try_from(bytes_max / shares.len().max(1)).unwrap_or(i32::MAX);
-    let wait_ms = i32::try_from(wait.as_millis()).unwrap_or(i32::MAX);
+    let bytes_max = bytes_max / shares.len().max(1);
 
     let requests = shares.into_iter().map(|(leader, share)| async move {
         let request = Request {
             positions: &share,
             ids: topic_ids(layout, &share),
             bytes_max: bytes_max.max(1),
-            wait_ms,
+            wait,
         };
         let results = request.send(client, leader).await;
         (leader.clone(), results)
@@ -193,8 +198,8 @@ fn topic_ids(layout: &Layout, positions: &[&Position]) -> BTreeMap<String, Uuid>
 struct Request<'a> {
     positions: &'a [&'a Position],
     ids: BTreeMap<String, Uuid>,
-    bytes_max: i32,
-    wait_ms: i32,
+    bytes_max: usize,
+    wait: Duration,
 }
 
 impl Request<'_> {
@@ -208,11 +213,30 @@ impl Request<'_> {
         } else {
             &[BY_ID, BY_NAME]
         };
-        let body = |to: &mut Writer, version: i16| self.write(to, version);
-        let response = client.call(leader, Api::Fetch, versions, &body).await?;
+        let deadline = Instant::now() + THROTTLED_MAX;
+        while Instant::now() < deadline {
+            let bytes_max = client.fetch_limit.apply(self.bytes_max);
+            let body = |to: &mut Writer, version: i16| self.write(to, version, bytes_max);
+            let response = client.call(leader, Api::Fetch, versions, &body).await?;
 
+            // A fetch that exceeds the quota has no partitions.
+            let (throttle, results) = self.read(&response)?;
+            if throttle.is_zero() || !results.is_empty() {
+                client.fetch_limit.note_received(response.body.len());
+                return Ok(results);
+            }
+            client.fetch_limit.note_throttled(bytes_max);
+            sleep_until(deadline.min(Instant::now() + throttle)).await;
+        }
+        Err(Error::Failed(format!(
+            "{leader} throttles every fetch: raise the consumer_byte_rate of the mirror's user"
+        )))
+    }
+
+    /// Returns the throttle time and the partitions of a response.
+    fn read(&self, response: &Response) -> Result<(Duration, Results<Option<Fetched>>), Error> {
         let mut from = response.reader();
-        let is_throttled = from.i32()? > 0;
+        let throttle = Duration::from_millis(u64::try_from(from.i32()?).unwrap_or(0));
         check(from.i16()?)?;
         let _session = from.i32()?;
 
@@ -230,7 +254,9 @@ impl Request<'_> {
             from.list(|from| {
                 let partition = from.i32()?.cast_unsigned();
                 let mut found = read_partition(from, response.version, &response.body)?;
-                if is_throttled && let Ok(Some(fetched)) = &mut found {
+                if !throttle.is_zero()
+                    && let Ok(Some(fetched)) = &mut found
+                {
                     fetched.last_stable = 0;
                 }
                 results.insert((topic.to_owned(), partition), found);
@@ -238,18 +264,23 @@ impl Request<'_> {
             })?;
             from.tags()
         })?;
-        Ok(results)
+        Ok((throttle, results))
     }
 
-    fn write(&self, to: &mut Writer, version: i16) {
+    fn write(&self, to: &mut Writer, version: i16, bytes_max: usize) {
         const CONSUMER: i32 = -1;
         const READ_COMMITTED: i8 = 1;
         const UNKNOWN_EPOCH: i32 = -1;
 
+        let bytes_max = i32::try_from(bytes_max).unwrap_or(i32::MAX);
+        let (wait, bytes_min) = match self.wait {
+            Duration::ZERO => (TIERED_WAIT, 0),
+            wait => (wait, 1),
+        };
         to.i32(CONSUMER)
-            .i32(self.wait_ms)
-            .i32(1)
-            .i32(self.bytes_max);
+            .i32(i32::try_from(wait.as_millis()).unwrap_or(i32::MAX))
+            .i32(bytes_min)
+            .i32(bytes_max);
         // Session 0 at epoch −1 is a fetch without a session.
         to.i8(READ_COMMITTED).i32(0).i32(-1);
         to.list(&runs(self.positions), |to, run| {
@@ -266,7 +297,7 @@ impl Request<'_> {
                     to.i32(UNKNOWN_EPOCH);
                 }
                 // Only followers send their log start.
-                to.i64(-1).i32(self.bytes_max).tags();
+                to.i64(-1).i32(bytes_max).tags();
             });
             to.tags();
         });

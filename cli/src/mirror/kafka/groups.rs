@@ -69,8 +69,7 @@ impl Groups {
         let groups: Vec<Group> = stream::iter(all)
             .map(|(id, has_members)| read_group(client, id, has_members, is_detailed))
             .buffered(CONCURRENCY)
-            // A group that has become hidden must not stop the copying of the others.
-            .filter(|read| ready(is_detailed || !matches!(read, Err(Error::Denied(_)))))
+            .filter(|read| ready(is_permitted(client, read)))
             .try_collect()
             .await?;
         let with_offsets = groups.iter().filter(|group| !group.offsets.is_empty());
@@ -163,6 +162,19 @@ impl Group {
         }
         Ok(())
     }
+}
+
+/// A user that may describe the cluster gets all groups listed, including those of other teams.
+/// The worker notices if it has copied a forbidden group before.
+fn is_permitted(client: &Client, read: &Result<Group, Error>) -> bool {
+    let Err(Error::Denied(why)) = read else {
+        return true;
+    };
+    client.warn(&format!(
+        "{why}; its offsets are not copied. If it reads a mirrored topic, give the user the \
+         permission Describe on it"
+    ));
+    false
 }
 
 /// Fails if some groups have no coordinator, because no broker would list them.

@@ -57,6 +57,14 @@ impl Layout {
         })
     }
 
+    /// Returns whether a topic of an earlier layout has other leaders in this one.
+    pub(super) fn has_other_leaders(&self, earlier: &Self) -> bool {
+        earlier.topics.iter().any(|(name, before)| {
+            let topic = self.topics.get(name);
+            topic.is_some_and(|topic| topic.leaders != before.leaders)
+        })
+    }
+
     /// Returns the id under which a mirror knows a topic.
     pub(super) fn id_of(&self, topic: &Topic) -> String {
         topic

@@ -78,7 +78,10 @@ async fn request(
             });
         });
     };
-    let response = client.call(leader, Api::ListOffsets, &[5], &body).await?;
+    // Both versions have the same fields. Redpanda lacks version 5.
+    let response = client
+        .call(leader, Api::ListOffsets, &[5, 4], &body)
+        .await?;
 
     let mut results = Results::new();
     let mut from = response.reader();

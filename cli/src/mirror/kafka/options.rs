@@ -5,7 +5,8 @@ use crate::signals::say;
 use clap::{Args, ValueEnum};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, InconsistentKeys, RootCertStore};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -38,6 +39,9 @@ pub(in crate::mirror) struct KafkaArgs {
     /// The private key (PEM) of that certificate
     #[arg(long, value_name = "FILE", env = "PUBSUB_SOURCE_KEY_FILE")]
     source_key_file: Option<PathBuf>,
+    /// Also copy Kafka topics with unclean.leader.election.enable=true. A mirror stops if it notices that an election has lost records
+    #[arg(long, env = "PUBSUB_SOURCE_ALLOW_UNCLEAN_ELECTIONS")]
+    pub(super) source_allow_unclean_elections: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -86,6 +90,7 @@ impl KafkaArgs {
             || self.source_mechanism.is_some()
             || self.source_cert_file.is_some()
             || self.source_key_file.is_some()
+            || self.source_allow_unclean_elections
     }
 
     pub(super) fn options(
@@ -141,9 +146,9 @@ impl KafkaArgs {
                 let chain = certificates(read(chain)?.as_bytes(), "--source-cert-file")?;
                 let key = PrivateKeyDer::from_pem_slice(read(key)?.as_bytes())
                     .map_err(|_| "--source-key-file is not an unencrypted PEM private key")?;
-                builder
-                    .with_client_auth_cert(chain, key)
-                    .map_err(|error| format!("can't use the client certificate: {error}"))?
+                let identity = certified_key(chain, key)
+                    .map_err(|error| format!("can't use the client certificate: {error}"))?;
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))
             }
             _ => return Err("set both --source-cert-file and --source-key-file".to_owned()),
         };
@@ -177,6 +182,18 @@ impl KafkaArgs {
             user,
             secret,
         }))
+    }
+}
+
+/// Leaves it to Kafka to judge a certificate that rustls cannot parse, such as one of X.509 version 1.
+fn certified_key(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<CertifiedKey, rustls::Error> {
+    let certified = CertifiedKey::new(chain, rustls::crypto::ring::sign::any_supported_type(&key)?);
+    match certified.keys_match() {
+        Err(error @ rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => Err(error),
+        Ok(()) | Err(_) => Ok(certified),
     }
 }
 
