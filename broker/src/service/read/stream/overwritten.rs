@@ -6,10 +6,14 @@ use super::lanes::{Gap, Lanes};
 use crate::cluster::losses::Losses;
 use crate::service::Service;
 use crate::service::context::SYSTEM;
+use crate::service::error::ServiceResult;
 use crate::service::read::fetch::{Cursor, Reading};
+use crate::service::read::offsets::find_offset;
+use crate::service::read::page::Page;
 use crate::service::topics::Topic;
 use pubsub_core::group::stream::EventId;
 use pubsub_core::ids::Offset;
+use pubsub_core::peer::Start;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,18 +78,17 @@ impl KnownLosses {
 }
 
 impl Follower {
-    /// Notes a gap if the last record that a doubted id covers is gone, or is newer than the id.
+    /// Notes a gap if a doubted id is past the end of a log, or covers a record that is newer than it.
     pub(super) async fn verify_resumed_id(&mut self) {
         let is_due = |doubt: &&mut Box<Doubt>| doubt.verify_at <= Instant::now();
         let Some(doubt) = self.doubt.as_mut().filter(is_due) else {
             return;
         };
-        let topics = [self.lanes[0].topic.clone()];
-        let reading = Reading::exact(&self.service, &topics, &SYSTEM);
+        let topic = self.lanes[0].topic.clone();
 
         for (partition, next) in doubt.unverified.clone() {
-            let last = Cursor::of_reader(topics[0].id, partition, next - 1, -1);
-            let Ok((page, ..)) = reading.leased_page(last, Instant::now()).await else {
+            let evidence = evidence(&self.service, &topic, (partition, next), doubt.written_ms);
+            let Ok(page) = evidence.await else {
                 continue;
             };
             doubt.unverified.remove(&partition);
@@ -106,4 +109,25 @@ impl Follower {
             self.lanes.ids.doubted_ms = None;
         }
     }
+}
+
+/// Reads the last batch before `next`. If compaction has removed it, reads the first batch that is
+/// newer than `written_ms`.
+async fn evidence(
+    service: &Service,
+    topic: &Topic,
+    (partition, next): (u32, Offset),
+    written_ms: i64,
+) -> ServiceResult<Page> {
+    let reading = Reading::exact(service, std::slice::from_ref(topic), &SYSTEM);
+    let at = |offset| Cursor::of_reader(topic.id, partition, offset, -1);
+
+    let (last, ..) = reading.leased_page(at(next - 1), Instant::now()).await?;
+    if last.log_end < next || last.batches.iter().any(|it| it.base_offset() < next) {
+        return Ok(last);
+    }
+
+    let since = Start::Timestamp(written_ms.saturating_add(1));
+    let newer = find_offset(service, topic, partition, since).await?;
+    Ok(reading.leased_page(at(newer), Instant::now()).await?.0)
 }
