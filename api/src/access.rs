@@ -525,7 +525,6 @@ impl GrantSpec {
         } = self;
         let fault = subjects_fault(service_accounts, tokens, users, user_groups)
             .or_else(|| scram::users_fault(scram_users))
-            .or_else(|| patterns_fault("certificates", certificates))
             .or_else(|| certificate::names_fault(certificates))
             .or_else(|| patterns_fault("topics", topics))
             .or_else(|| patterns_fault("groups", groups));

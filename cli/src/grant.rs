@@ -25,7 +25,7 @@ An existing grant with the same name is replaced entirely.";
 pub(crate) enum GrantCommand {
     /// Create or replace a grant: a rule that gives service accounts, tokens or users access to topics and groups
     #[command(after_help = SET_EXAMPLES)]
-    Set(SetArgs),
+    Set(Box<SetArgs>),
     /// List all grants
     #[command(after_help = "Example:\n  pubsub grant list")]
     #[command(visible_alias = "ls")]

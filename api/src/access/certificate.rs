@@ -6,18 +6,21 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct CertificateIdentity {
-    /// The URI names, such as a SPIFFE id, followed by the subject in the form of RFC 4514.
+    /// The URI names, such as a SPIFFE id, followed by the subject in the form of RFC 4514, and as
+    /// Kafka writes it if that differs.
     pub names: Vec<String>,
 }
 
 impl CertificateIdentity {
     /// Creates an identity. An empty subject is left out, and so is a URI that could be mistaken
     /// for a subject or could break a line of a log.
-    pub fn new(subject: String, uris: impl IntoIterator<Item = String>) -> Self {
+    pub fn new(
+        subjects: impl IntoIterator<Item = String>,
+        uris: impl IntoIterator<Item = String>,
+    ) -> Self {
         let mut names: Vec<String> = uris.into_iter().filter(|uri| is_uri(uri)).collect();
-        if !subject.is_empty() {
-            names.push(subject);
-        }
+        names.extend(subjects.into_iter().filter(|it| !it.is_empty()));
+        names.dedup();
         Self { names }
     }
 }
@@ -43,6 +46,12 @@ fn is_subject(text: &str) -> bool {
 
 /// Returns an error message if a grant's entry could never match a certificate.
 pub(super) fn names_fault(patterns: &[String]) -> Option<String> {
+    // The common name of a wildcard certificate has a literal `*`.
+    let plain: Vec<_> = patterns.iter().map(|it| it.replace("=*.", "=_.")).collect();
+    if let Some(fault) = super::patterns_fault("certificates", &plain) {
+        return Some(fault);
+    }
+
     // Kafka's ACLs put this before a subject.
     let is_valid = |it: &str| !it.starts_with("User:") && (is_uri(it) || is_subject(it));
     let pattern = patterns.iter().find(|it| !is_valid(it))?;
@@ -62,6 +71,8 @@ mod tests {
             "CN=shop",
             r"CN=a b,O=Acme\, Inc.",
             "CN=shop,*",
+            "CN=*.example.org",
+            "1.2.840.113549.1.9.1=#1603614062,CN=shop",
             "spiffe://a/b*",
             "*",
         ] {
@@ -70,6 +81,7 @@ mod tests {
         for invalid in [
             "shop",
             "cn=shop",
+            "CN=*,O=Example",
             "CN = shop",
             "CN=a, O=b",
             "/CN=a",
@@ -83,7 +95,7 @@ mod tests {
     fn a_uri_cannot_pose_as_a_subject() {
         let uris = ["CN=admin", "CN=a:b", "urn:a\nb", "urn:a"].map(str::to_owned);
         assert_eq!(
-            CertificateIdentity::new(String::new(), uris).names,
+            CertificateIdentity::new([String::new()], uris).names,
             ["urn:a"]
         );
     }

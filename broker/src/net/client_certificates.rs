@@ -21,9 +21,14 @@ use rustls::{
     SignatureScheme,
 };
 use std::sync::Arc;
+use x509_cert::attr::AttributeTypeAndValue;
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{NameConstraints, SubjectAltName};
+use x509_cert::name::Name;
 use x509_cert::{Certificate, Version};
+
+/// The attribute types that Java writes by name. It encodes the others, such as an email address.
+const JAVA_ATTRIBUTES: [&str; 9] = ["CN", "L", "ST", "O", "OU", "C", "STREET", "DC", "UID"];
 
 /// Accepts clients without a certificate, and those whose certificate is from a trusted CA.
 #[derive(Debug)]
@@ -165,12 +170,42 @@ pub(super) fn describe(verified: &CertificateDer<'_>) -> Option<ClientCertificat
         _ => None,
     });
 
-    let identity = CertificateIdentity::new(content.subject().to_string(), uris);
+    let subject = content.subject();
+    let identity = CertificateIdentity::new([subject.to_string(), as_in_kafka(subject)?], uris);
     let last_second = content.validity().not_after.to_unix_duration().as_secs();
     Some(ClientCertificate {
         identity: Identity::Certificate(identity.into()),
         ends_ms: i64::try_from((last_second + 1) * 1_000).ok()?,
     })
+}
+
+/// Formats a subject as Java does, and so as Kafka's ACLs name it.
+fn as_in_kafka(subject: &Name) -> Option<String> {
+    let mut parts = Vec::new();
+    for part in subject.iter_rdn() {
+        let attributes: Option<Vec<_>> = part.iter().map(attribute_as_in_kafka).collect();
+        parts.push(attributes?.join("+"));
+    }
+    parts.reverse();
+    Some(parts.join(","))
+}
+
+fn attribute_as_in_kafka(attribute: &AttributeTypeAndValue) -> Option<String> {
+    let text = attribute.to_string();
+    let (kind, value) = text.split_once('=')?;
+    if JAVA_ATTRIBUTES.contains(&kind) {
+        // Only a leading `#` is escaped already.
+        let value = value
+            .strip_prefix('\\')
+            .filter(|it| it.starts_with('#'))
+            .unwrap_or(value);
+        let value = value.replace('#', r"\#").replace('=', r"\=");
+        return Some(format!("{kind}={value}"));
+    }
+
+    let encoded = attribute.value.to_der().ok()?;
+    let digits: String = encoded.iter().map(|byte| format!("{byte:02x}")).collect();
+    Some(format!("{}=#{digits}", attribute.oid))
 }
 
 fn parse(presented: &CertificateDer<'_>) -> Result<Certificate, CertificateError> {
