@@ -40,6 +40,7 @@ const COORDINATOR_NOT_AVAILABLE: i16 = 15;
 const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 const GROUP_AUTHORIZATION_FAILED: i16 = 30;
 const UNSUPPORTED_SASL_MECHANISM: i16 = 33;
+const INVALID_CONFIG: i16 = 40;
 
 fn token(subject: Subject) -> String {
     ticket::issue(
@@ -96,6 +97,32 @@ async fn open_session(cluster: &Cluster, name: &str) -> (Connection, i32) {
     })
     .await;
     (kafka, session)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_letter_topic_is_another_topic_that_the_caller_may_publish_to() {
+    let cluster = CLUSTER.get().await;
+    let path = "/admin/topics?name=risky&rf=1&wait=ready";
+    administer(&cluster, "POST", path, None).await.expect(200);
+    let grant = json!({
+        "service_accounts": ["shop/risky"], "topics": ["risky*"], "groups": ["risky"],
+        "allow": ["publish", "read", "manage"],
+    });
+    let answer = administer(&cluster, "PUT", "/admin/grants/risky", Some(grant)).await;
+    answer.expect(200);
+
+    let token = token(Subject::ServiceAccount("shop/risky".to_owned()));
+    let kafka = Connection::authenticated(cluster.place(1).kafka, &token).await;
+    let mut consumer = Consumer::new(kafka.unwrap(), "risky", "risky").await;
+    consumer.join().await;
+    for (topic, expected) in [
+        ("foreign", GROUP_AUTHORIZATION_FAILED),
+        ("risky", INVALID_CONFIG),
+        ("risky.failed", 0),
+    ] {
+        let code = consumer.try_configure("errors.deadletterqueue.topic.name", topic);
+        assert_eq!(code.await, expected, "{topic}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

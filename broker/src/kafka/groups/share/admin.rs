@@ -236,7 +236,12 @@ pub(in crate::kafka) async fn alter_group_configs(
     let id = GroupId::try_from(name).map_err(|error| (Code::InvalidRequest, error.to_string()))?;
     let change = group::change(&extras)?;
     let configured = configure_share_group(service, cx, &id, change, validate_only);
-    configured.await.map_err(|error| with_message(&error))
+    configured
+        .await
+        .map_err(|error| match with_message(&error) {
+            (_, message) if error.0.status == 422 => (Code::InvalidConfig, message),
+            refused => refused,
+        })
 }
 
 fn group_id(name: &str) -> Result<GroupId, Code> {

@@ -211,6 +211,14 @@ pub(in crate::service::queue) async fn may_configure_queues(
             cx.may_consume(name.as_str(), Some(group))
                 .map_err(anonymous)?;
         }
+        if destination == Some(name) {
+            let msg = "a queue cannot be its own dead-letter topic: specify another topic";
+            return Err(ServiceError::field(
+                "value_error",
+                &["body", "dead_letter_topic"],
+                msg,
+            ));
+        }
     }
     Ok(())
 }
