@@ -13,6 +13,7 @@ use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::groups::{self, JoinGroup, SyncGroup};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use tokio::sync::RwLock;
 
 /// The group membership state of a connection.
 #[derive(Default)]
@@ -21,6 +22,9 @@ pub(in crate::kafka) struct MemberState {
     /// The member id that was last issued on this connection. It is cleared when a join with that
     /// id succeeds.
     issued: Mutex<Option<ConsumerId>>,
+    /// Heartbeats and commits share this fair lock, so that a later join can wait for them. The join
+    /// may end the membership in which they were sent.
+    pub(super) in_flight: RwLock<()>,
 }
 
 impl MemberState {
@@ -78,6 +82,7 @@ impl Conversation {
         let group = asked.group.to_owned();
         let given = asked.member.to_owned();
         Ok(deferred(async move {
+            drop(state.in_flight.write().await);
             let id = join.profile.id.clone();
             let kind = join.kind.clone();
             match members::join(&service, &cx, &group, join).await {
@@ -139,6 +144,7 @@ impl Conversation {
         let (service, cx) = self.caller();
         let state = Arc::clone(&self.member);
         Ok(deferred(async move {
+            let _in_flight = state.in_flight.read().await;
             let code = match outcome(members::heartbeat(&service, &cx, &member).await) {
                 // librdkafka ignores an authorization error in a heartbeat response, and keeps
                 // reading until its session ends. Return `UnknownMemberId` instead, which makes the

@@ -13,6 +13,7 @@ use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::groups::Places;
 use pubsub_core::kafka::groups::offsets::{self, Committed, Positions, Wanted};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The maximum number of groups of one `OffsetFetch` request that are looked up concurrently.
 const LOOKUPS_MAX: usize = 32;
@@ -22,7 +23,9 @@ impl Conversation {
         let (whose, places) = offsets::commit(request, v)?;
         let (service, cx) = self.caller();
         let member = member(&whose);
+        let state = Arc::clone(&self.member);
         Ok(deferred(async move {
+            let _in_flight = state.in_flight.read().await;
             let all: Vec<_> = flat(&places)
                 .map(|(name, partition, it)| (name, partition, it.next, &it.annotation))
                 .collect();
