@@ -133,7 +133,7 @@ pub enum Feature {
     MemberAssignment,
     /// The image holds the names of the topics that were deleted last.
     DeletedNames,
-    /// A topic can have the settings that Kafka has added since version 4.2.
+    /// A topic can have the Kafka setting `errors.deadletterqueue.group.enable`.
     NewerKafkaSettings,
     /// Grants can name client certificates, and brokers forward requests on their behalf.
     ClientCertificates,

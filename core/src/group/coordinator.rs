@@ -337,7 +337,7 @@ impl Groups {
                 self.work
                     .follow_topics(&image, &self.positions, &mut self.next);
                 self.transactions.follow_topics(&image);
-                self.members.image = Some(Arc::clone(&image));
+                self.members.follow_topics(now, &image, &mut self.next);
                 self.image = Some(image);
             }
             Input::Deleted { topics } => self.drop_topics(topics),

@@ -139,7 +139,7 @@ impl Annotation {
 pub struct Join {
     pub profile: Profile,
     /// Whether the member id was created for this request. If false, the id must belong to a
-    /// current member of the group.
+    /// current member of the group, or to a consumer that owns no partitions.
     pub is_new: bool,
     /// The protocol type, which all members share.
     pub kind: String,
@@ -181,8 +181,7 @@ impl Join {
 pub struct Share {
     /// The assignment as the leader encoded it.
     pub bytes: Opaque,
-    /// The partitions that `bytes` assigns, if the group's protocol type is `consumer`. This field
-    /// is used only to describe the group.
+    /// The partitions that `bytes` assigns, if the group's protocol type is `consumer`.
     pub partitions: Partitions,
 }
 
@@ -352,6 +351,9 @@ pub struct MemberDetails {
     /// The metadata that the member provided to the assignor, and the member's encoded assignment.
     /// Set only if the group's leader, rather than the coordinator, computes the assignment.
     pub opaque: Option<(Opaque, Opaque)>,
+    /// The topics that the metadata in `opaque` names, as far as the coordinator knows.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub subscribed: BTreeSet<String>,
     /// The topics for which the member has joined the group. Set only if the coordinator, rather
     /// than the group leader, computes the assignment.
     pub topics: Vec<TopicId>,

@@ -94,7 +94,7 @@ impl<'a> FindCoordinator<'a> {
 ///
 /// # Errors
 /// Returns [`Malformed`] if the metadata has another format.
-pub fn subscriptions(bytes: &[u8]) -> Result<Subscriptions, Malformed> {
+fn subscriptions(bytes: &[u8]) -> Result<Subscriptions, Malformed> {
     let mut from = Reader::new(bytes, false);
     let version = from.i16()?;
     let topics = repeats::unique(from.list(Reader::string)?.unwrap_or_default());

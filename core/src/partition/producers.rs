@@ -440,13 +440,13 @@ mod tests {
         };
         let refused = Verdict::Refused(AppendError::OutOfOrder { expected: 0 });
         let mut producers = Producers::default();
-        assert_eq!(producers.check(of_kafka(0, 0, || true), 1, 0), refused);
+        assert_eq!(producers.check(of_kafka(0, 0, 1), 1, || false), refused);
         assert_eq!(
-            producers.check(of_kafka(0, 0, || false), 1, 0),
+            producers.check(of_kafka(0, 0, 0), 1, || false),
             Verdict::New
         );
         assert_eq!(
-            producers.check(of_kafka(0, 0, || true), 1, 50),
+            producers.check(of_kafka(0, 0, 1), 1, || true),
             Verdict::New,
             "records were deleted"
         );
@@ -455,17 +455,17 @@ mod tests {
             producers.enter(&batch(of_kafka(id, 0, 0), 1, id), id, WriteId(0));
         }
         assert_eq!(
-            producers.check(of_kafka(0, 0, || true), 1, 0),
+            producers.check(of_kafka(0, 0, 7), 1, || false),
             Verdict::New,
             "it was forgotten"
         );
         assert_eq!(
-            producers.check(of_kafka(many, 1, || true), 1, 50),
+            producers.check(of_kafka(many, 1, 1), 1, || true),
             refused,
             "a new epoch"
         );
         assert_eq!(
-            producers.check(of_kafka(many, 1, || false), 1, 50),
+            producers.check(of_kafka(many, 1, 0), 1, || true),
             Verdict::New
         );
     }

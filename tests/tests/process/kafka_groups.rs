@@ -80,19 +80,24 @@ impl Member {
         }
     }
 
-    /// Joins the group. If this member is chosen to assign the partitions, returns the ids of the
-    /// members to assign them to.
-    async fn join(&mut self, assignor: &str, topic: &str) -> Vec<String> {
+    async fn send_join(&mut self, assignor: &str, topic: &str) {
         let mut input = Writer::bare();
         input.i16(0).i32(1).string(topic).i32(-1);
-        let response = self.kafka.call(Api::JoinGroup, 0, |to| {
+        let sent = self.kafka.send(Api::JoinGroup, 0, |to| {
             to.string(&self.group)
                 .i32(SESSION_MS)
                 .string(&self.id)
                 .string("consumer");
             to.i32(1).string(assignor).bytes(&[input.into_bytes()])
         });
-        let response = response.await.unwrap();
+        sent.await.unwrap();
+    }
+
+    /// Joins the group. If this member is chosen to assign the partitions, returns the ids of the
+    /// members to assign them to.
+    async fn join(&mut self, assignor: &str, topic: &str) -> Vec<String> {
+        self.send_join(assignor, topic).await;
+        let response = self.kafka.receive().await.unwrap();
         let mut from = Reader::new(&response, false);
         assert_eq!(from.i16(), Ok(0));
         self.generation = from.i32().unwrap();
@@ -103,6 +108,22 @@ impl Member {
         from.list(|from| Ok((from.string()?.to_owned(), from.bytes()?).0))
             .unwrap()
             .unwrap()
+    }
+
+    /// Joins a new group in which the broker assigns, because an HTTP consumer was there first.
+    async fn join_after_http(&mut self, topic: &Topic) {
+        topic
+            .subscribe(1, &self.group, "http")
+            .await
+            .unwrap()
+            .expect(200);
+        assert!(self.join("range", &topic.name).await.is_empty());
+
+        let http = self.kafka.call(Api::LeaveGroup, 0, |to| {
+            to.string(&self.group).string("http")
+        });
+        assert_eq!(Reader::new(&http.await.unwrap(), false).i16(), Ok(0));
+        self.join("range", &topic.name).await;
     }
 
     /// Assigns partition `n` to the `n`th of `members`, and returns this member's partitions.
@@ -265,9 +286,11 @@ async fn members_that_assign_keep_their_generation_and_metadata_when_the_coordin
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_joined_before_its_topic_existed_is_told_to_join_again() {
     let cluster = CLUSTER.get().await;
-    topic(&cluster).await;
     let name = unique("later");
-    let mut member = Member::at(&cluster, 2, &unique("early")).await;
+    let group = unique("early");
+    let mut other = Member::at(&cluster, 1, &group).await;
+    other.join_after_http(&topic(&cluster).await).await;
+    let mut member = Member::at(&cluster, 2, &group).await;
     member.join("range", &name).await;
     assert!(member.sync(&name, &[]).await.is_empty());
     member.await_heartbeat(0).await;
@@ -279,6 +302,60 @@ async fn a_member_that_joined_before_its_topic_existed_is_told_to_join_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_position_in_a_deleted_topic_is_not_committed_in_its_successor() {
+    let cluster = CLUSTER.get().await;
+    let name = &topic(&cluster).await.name;
+    let mut member = Member::at(&cluster, 1, &unique("recreated")).await;
+    let members = member.join("range", name).await;
+    assert_eq!(member.sync(name, &members).await, [0]);
+
+    let topics = format!("{}/admin/topics", cluster.url(1));
+    let deleted = Http::new().delete(&format!("{topics}/{name}")).await;
+    assert!(deleted.unwrap().status < 300);
+    let url = format!("{topics}?name={name}&wait=ready");
+    Http::new().post(&url).await.unwrap().expect(200);
+    Topic::named(&cluster, name).publish(1, "new").await;
+    member.await_heartbeat(REBALANCE_IN_PROGRESS).await;
+    assert_eq!(member.commit(name, 1, "").await, ILLEGAL_GENERATION);
+
+    let members = member.join("range", name).await;
+    member.sync(name, &members).await;
+    assert_eq!(member.commit(name, 1, "").await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_join_during_a_takeover_does_not_overtake_heartbeats() {
+    const HEARTBEATS: usize = 10;
+    let cluster = CLUSTER.get().await;
+    let topic = topic(&cluster).await;
+    let group = unique("pipelined");
+    let mut member = Member::at(&cluster, 1, &group).await;
+    let members = member.join("range", &topic.name).await;
+    member.sync(&topic.name, &members).await;
+    topic
+        .subscribe(1, &group, "http")
+        .await
+        .unwrap()
+        .expect(200);
+
+    for _ in 0..HEARTBEATS {
+        let sent = member.kafka.send(Api::Heartbeat, 0, |to| {
+            to.string(&group).i32(member.generation).string(&member.id)
+        });
+        sent.await.unwrap();
+    }
+    member.send_join("range", &topic.name).await;
+
+    for _ in 0..HEARTBEATS {
+        let response = member.kafka.receive().await.unwrap();
+        assert_eq!(
+            Reader::new(&response, false).i16(),
+            Ok(REBALANCE_IN_PROGRESS)
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_join_is_held_until_the_previous_owner_of_its_partitions_is_gone() {
     let cluster = CLUSTER.get().await;
     let topic = topic(&cluster).await;
@@ -286,7 +363,7 @@ async fn a_join_is_held_until_the_previous_owner_of_its_partitions_is_gone() {
     let group = unique("restarted");
     let mut old = Member::at(&cluster, 1, &group).await;
     let mut new = Member::at(&cluster, 2, &group).await;
-    old.join("range", name).await;
+    old.join_after_http(&topic).await;
     assert_eq!(old.sync(name, &[]).await, [0, 1]);
 
     let leaves = async {
@@ -306,12 +383,30 @@ async fn only_a_current_member_commits_in_a_topic_that_nobody_subscribes_to() {
     let cluster = CLUSTER.get().await;
     let (subscribed, other) = (topic(&cluster).await, topic(&cluster).await);
     let mut member = Member::at(&cluster, 1, &unique("elsewhere")).await;
-    member.join("range", &subscribed.name).await;
+    member.join_after_http(&subscribed).await;
 
     assert_eq!(member.commit(&other.name, 4, "").await, 0);
     member.generation += 1;
     assert_eq!(member.commit(&other.name, 9, "").await, ILLEGAL_GENERATION);
     assert_eq!(member.committed(&other.name).await, (4, String::new(), 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_that_assign_leave_other_topics_to_the_groups_workers() {
+    let cluster = CLUSTER.get().await;
+    let (consumed, queued) = (topic(&cluster).await, topic(&cluster).await);
+    let group = unique("both");
+    let take = async |topic: &Topic| {
+        let body = json!({"topic": topic.name, "group_id": group});
+        let url = format!("{}/take", cluster.url(1));
+        Http::new().post_json(&url, &body).await.unwrap()
+    };
+    take(&queued).await.expect(200);
+
+    let mut member = Member::at(&cluster, 1, &group).await;
+    assert_eq!(member.join("range", &consumed.name).await.len(), 1);
+    take(&queued).await.expect(200);
+    take(&consumed).await.expect(409);
 }
 
 /// Sends a heartbeat of Kafka's new consumer protocol (KIP-848), and returns the member's epoch and

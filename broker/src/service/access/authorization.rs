@@ -11,7 +11,6 @@ use pubsub_core::group::kafka::CONSUMER;
 use pubsub_core::group::transactions::Participants;
 use pubsub_core::group::work::SettingsChange;
 use pubsub_core::ids::{GroupId, TopicId};
-use pubsub_core::kafka::groups::subscriptions;
 
 /// The permission that a kind of request requires. It covers only what can be checked from the
 /// topic and group names, before the request body is read.
@@ -301,10 +300,10 @@ impl Context {
         {
             details.topics.retain(sees);
             details.target.retain(|(topic, _)| sees(topic));
-            details.opaque.take_if(|(input, _)| {
-                let mut subscribed = subscriptions(&input.0).into_iter().flatten();
-                hides_bytes || (is_consumer && subscribed.any(|(name, _)| !self.lists_topic(&name)))
-            });
+            if hides_bytes || !details.subscribed.iter().all(|name| self.lists_topic(name)) {
+                details.opaque = None;
+                details.subscribed.clear();
+            }
             if let Some((_, subscription)) = &mut details.subscriber {
                 subscription.names.retain(|name| self.lists_topic(name));
             }

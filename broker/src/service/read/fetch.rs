@@ -539,6 +539,7 @@ mod tests {
             balancing: Default::default(),
             identity: false,
             tenants: std::sync::Arc::default(),
+            deletions: std::sync::Arc::default(),
         }
     }
 

@@ -33,6 +33,7 @@ pub(super) fn image(epoch: u64, version: u64) -> Arc<Image> {
         balancing: Default::default(),
         identity: false,
         tenants: std::sync::Arc::default(),
+        deletions: std::sync::Arc::default(),
     })
 }
 

@@ -220,3 +220,10 @@ fn a_mirror_takes_the_effective_settings_of_a_kafka_topic() {
     let compacted = config("compact");
     assert_eq!((compacted.compact, compacted.retention_ms), (true, None));
 }
+
+#[test]
+fn a_mirror_keeps_tombstones_as_long_as_redpanda_does() {
+    const NAME: &str = "delete.retention.ms";
+    let config = super::mirrored(&[(NAME.to_owned(), "-1".to_owned())].into()).unwrap();
+    assert_eq!(super::explicit(&config)[NAME], i64::MAX.to_string());
+}

@@ -28,7 +28,7 @@ pub(super) struct Memberships {
     /// Kafka groups whose members assign the partitions themselves.
     rebalances: BTreeMap<GroupId, rebalance::Group>,
     /// Resolves the topic names that the members of `rebalances` subscribe to.
-    pub(super) image: Option<Arc<Image>>,
+    image: Option<Arc<Image>>,
     rules: Rules,
 }
 
@@ -320,6 +320,9 @@ impl Memberships {
                 .and_then(|epoch| i32::try_from(epoch).ok())
                 .unwrap_or(-1);
             rebalance.may_commit(now, (&id, generation))?;
+            if rebalance.may_confuse(&id, commit.topic) {
+                return Err(GroupError::Fenced);
+            }
             return Ok(0);
         }
 
@@ -483,9 +486,18 @@ impl Memberships {
         group: &GroupId,
         heartbeat: &Heartbeat,
     ) -> Result<MemberReply, GroupError> {
-        self.assign(now, group, |membership, epochs| {
+        let reply = self.assign(now, group, |membership, epochs| {
             membership.heartbeat(now, heartbeat, epochs)
-        })
+        })?;
+
+        // A static member has restarted with this protocol. Its old process will release nothing.
+        if let Some(instance) = &heartbeat.instance
+            && let Some(rebalance) = self.rebalances.get_mut(group)
+            && rebalance.has(instance)
+        {
+            rebalance.leave(now, instance)?;
+        }
+        Ok(reply)
     }
 
     /// Returns the state of a Kafka group whose members assign partitions themselves. Fails with
@@ -526,6 +538,16 @@ impl Memberships {
             rebalance.expire(now);
         }
         self.log_all_changes(next);
+    }
+
+    /// Starts a rebalance in each group whose members assign, if one of its topics has changed.
+    pub(super) fn follow_topics(&mut self, now: Mono, image: &Arc<Image>, next: &mut Round) {
+        let before = self.image.replace(Arc::clone(image));
+        for (group, rebalance) in &mut self.rebalances {
+            rebalance.follow_topics(now, before.as_ref().unwrap_or(image), image);
+            rebalance.revoke_deleted(now, image);
+            next.records.extend(rebalance.take_changes(group));
+        }
     }
 
     /// Ends all memberships in the topics that were deleted.

@@ -9,6 +9,7 @@
 //! which also renews its session. Timeouts are checked when the next request arrives.
 
 mod takeover;
+mod topics;
 
 use super::{
     Generation, Join, MemberDetails, MemberReply, Opaque, Profile, Share, State, Summary,
@@ -18,7 +19,7 @@ use crate::Mono;
 use crate::group::records::{self, Record};
 use crate::group::session::MemberSession;
 use crate::group::{GroupError, GroupMember};
-use crate::ids::{ConsumerId, GroupId, TopicId, TopicName};
+use crate::ids::{ConsumerId, GroupId};
 use crate::limits::{GROUP_RECORD_BYTES_MAX, GROUP_SESSION_MS_MAX, GROUP_SESSION_MS_MIN};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,6 +61,9 @@ pub(in crate::group) struct Member {
     /// Whether the member has yet to receive the join response for a rebalance that has completed.
     #[serde(skip)]
     is_unaware: bool,
+    /// See [`Group::revoke_deleted`].
+    #[serde(skip)]
+    owns_deleted: bool,
     #[serde(skip)]
     session: MemberSession,
     /// The size of the member's log record.
@@ -114,13 +118,6 @@ impl Group {
 
     pub(in crate::group) fn has(&self, name: &ConsumerId) -> bool {
         self.members.contains_key(name)
-    }
-
-    /// See [`Join::required_topics`].
-    pub(in crate::group) fn required_topics(&self, id: &ConsumerId) -> impl Iterator<Item = &str> {
-        let member = self.members.get(&split(id).0).filter(|it| it.is_standard());
-        let topics = member.and_then(|member| member.topics.as_ref());
-        topics.into_iter().flatten().map(String::as_str)
     }
 
     pub(in crate::group) fn generation(&self) -> u64 {
@@ -180,10 +177,15 @@ impl Group {
         }
         let id = join.profile.id.clone();
         let name = split(&id).0;
-        if !join.is_new {
+        // Only the connection that issued an id knows that it is new, and a client may use another.
+        let may_be_new = join.topics.is_some() && !join.owns_partitions() && !self.has(&name);
+        if !join.is_new && !may_be_new {
             self.renew(now, &id)?;
         }
 
+        if self.owns_deleted(&id) && !join.is_new && join.owns_partitions() {
+            return Ok(self.revoking_generation());
+        }
         if !self.agrees_with(&join) {
             if join.topics.is_none() || !self.allows_takeover() {
                 return Err(GroupError::InconsistentProtocol);
@@ -204,7 +206,8 @@ impl Group {
         } = join;
         let known = self.members.get(&name);
         let session_ms = session_ms.clamp(GROUP_SESSION_MS_MIN, GROUP_SESSION_MS_MAX);
-        let share = known.map(|known| known.share.clone()).unwrap_or_default();
+        let owner = known.filter(|known| !known.owns_deleted);
+        let share = owner.map(|owner| owner.share.clone()).unwrap_or_default();
         let member = Member {
             profile,
             protocols,
@@ -214,6 +217,7 @@ impl Group {
             topics: topics.map(|all| all.into_iter().map(|(name, _)| name).collect()),
             has_joined: false,
             is_unaware: false,
+            owns_deleted: false,
             session: MemberSession::new(now, session_ms),
             bytes: 0,
         };
@@ -282,7 +286,7 @@ impl Group {
         now: Mono,
         id: &ConsumerId,
     ) -> Result<MemberReply, GroupError> {
-        if self.header.is_taken_over {
+        if self.must_release(id) {
             // Only a whole join shows which partitions the member still reads.
             self.renew(now, id)?;
             return Err(GroupError::Rebalancing);
@@ -317,6 +321,11 @@ impl Group {
         }))
     }
 
+    /// Returns whether a member must join without partitions before the rebalance can end.
+    fn must_release(&self, id: &ConsumerId) -> bool {
+        self.header.is_taken_over || self.owns_deleted(id)
+    }
+
     fn leader(&self) -> Option<&Member> {
         self.members.get(self.header.leader.as_ref()?)
     }
@@ -328,7 +337,7 @@ impl Group {
         shares: Vec<(ConsumerId, Share)>,
     ) -> Result<MemberReply, GroupError> {
         match self.heartbeat(now, (id, generation)) {
-            Err(GroupError::Rebalancing) if self.header.is_taken_over => {
+            Err(GroupError::Rebalancing) if self.must_release(id) => {
                 return Ok(self.revocation());
             }
             // If the new assignment revokes partitions from the group leader, the leader rejoins
@@ -550,24 +559,6 @@ impl Group {
         members.chain([records::of_rebalance(group, Some(&self.header))])
     }
 
-    /// Returns whether a member subscribes to the topic, or has not reported its topics.
-    pub(in crate::group) fn may_subscribe_to(&self, topic: &TopicName) -> bool {
-        self.members.values().any(|member| {
-            let topics = member.topics.as_ref();
-            topics.is_none_or(|topics| topics.contains(topic.as_str()))
-        })
-    }
-
-    /// Returns whether any member may be reading the topic. That is the case if a member is
-    /// assigned one of the topic's partitions, or if a rebalance is in progress.
-    pub(in crate::group) fn may_read(&self, topic: TopicId) -> bool {
-        let mut partitions = self
-            .members
-            .values()
-            .flat_map(|member| &member.share.partitions);
-        self.header.state != State::Stable || partitions.any(|(of, _)| *of == topic)
-    }
-
     pub(in crate::group) fn summary(&self) -> Summary {
         let Header {
             kind,
@@ -603,6 +594,7 @@ impl Group {
                 details: details.then(|| MemberDetails {
                     profile: Some(member.profile.clone()),
                     opaque: Some((input, share.bytes.clone())),
+                    subscribed: member.topics.clone().unwrap_or_default(),
                     ..MemberDetails::default()
                 }),
             }

@@ -82,6 +82,7 @@ impl Membership {
                 details: details.then(|| MemberDetails {
                     profile: kafka.map(|kafka| kafka.profile.clone()),
                     opaque: None,
+                    subscribed: BTreeSet::new(),
                     topics: joined().map(|(topic, _)| topic).collect(),
                     target,
                     subscriber: subscriber.map(|it| (it.epoch(), it.subscription.clone())),

@@ -3,7 +3,7 @@
 //! decoder does not compile.
 
 use super::super::codec::{Malformed, Reader, Writer};
-use super::super::{Api, Head, admin, cluster, groups, requests, transactions};
+use super::super::{Api, Head, admin, cluster, groups, requests, topic_partitions, transactions};
 use proptest::prelude::*;
 use std::fmt::Debug;
 

@@ -226,6 +226,7 @@ impl World {
             balancing: Default::default(),
             identity: false,
             tenants: std::sync::Arc::default(),
+            deletions: std::sync::Arc::default(),
         };
         let mut world = Self {
             now: 1_000,

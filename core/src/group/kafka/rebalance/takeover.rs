@@ -41,13 +41,12 @@ impl Group {
     pub(super) fn release(&mut self, now: Mono, join: &Join) -> Result<MemberReply, GroupError> {
         let id = &join.profile.id;
         let name = split(id).0;
-        if !join.is_new {
+        if !join.is_new && self.has(&name) {
             self.renew(now, id)?;
 
             // A cooperative consumer keeps reading until an assignment omits its partitions.
             if join.owns_partitions() {
-                let assignor = self.header.protocol.clone();
-                return Ok(MemberReply::Revoked(self.header.generation, assignor));
+                return Ok(self.revoking_generation());
             }
         }
 
@@ -55,7 +54,12 @@ impl Group {
         Err(GroupError::Polls)
     }
 
-    /// Returns the response to every sync during the takeover.
+    /// Returns a response to a join, after which the member's sync gets [`Self::revocation`].
+    pub(super) fn revoking_generation(&self) -> MemberReply {
+        MemberReply::Revoked(self.header.generation, self.header.protocol.clone())
+    }
+
+    /// Returns the response to the sync of a member that must release its partitions.
     pub(super) fn revocation(&self) -> MemberReply {
         let assignor = self.header.protocol.clone();
         MemberReply::Synced(CONSUMER.to_owned(), assignor, NO_PARTITIONS)

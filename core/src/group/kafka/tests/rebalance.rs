@@ -1,3 +1,5 @@
+mod takeover;
+
 use super::*;
 use crate::group::JoinTopic;
 use proptest::prelude::*;
