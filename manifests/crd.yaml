@@ -456,6 +456,12 @@ spec:
                 maxItems: 4
                 minItems: 1
                 type: array
+              certificates:
+                description: Client certificates, by subject (CN=shop,O=Example) or URI name, such as a SPIFFE id. A name can end in *.
+                items:
+                  type: string
+                maxItems: 200
+                type: array
               groups:
                 description: Consumer group names or prefixes (in a tenant, they get the tenant's prefix).
                 items:

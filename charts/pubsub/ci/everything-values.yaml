@@ -117,3 +117,4 @@ tls:
   enabled: true
   issuerRef: {name: internal, kind: ClusterIssuer}
   names: [pubsub.example.com]
+  clientCaSecret: clients-ca

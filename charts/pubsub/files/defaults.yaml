@@ -129,6 +129,7 @@ tls:
   names: []
   internalNames: true
   commonName: ""
+  clientCaSecret: ""
 kafka:
   enabled: false
   fetchFromZone: false

@@ -1948,6 +1948,7 @@ spec:
             - {name: PUBSUB_ADMINS, value: "pubsub/*"}
             - {name: PUBSUB_AUDIENCE, value: "events.pubsub"}
             - {name: PUBSUB_TLS_DIR, value: /tls}
+            - {name: PUBSUB_TLS_CLIENT_CA_FILE, value: /client-ca/ca.crt}
             - {name: PUBSUB_KAFKA_PORT, value: "9092"}
             - {name: PUBSUB_KAFKA_FETCH_FROM_ZONE, value: "true"}
             - {name: PUBSUB_KAFKA_AUTO_CREATE_TOPICS, value: "true"}
@@ -2016,9 +2017,12 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: tls, mountPath: /tls, readOnly: true}
+            - {name: client-ca, mountPath: /client-ca, readOnly: true}
       volumes:
         - name: tls
           secret: {secretName: events-tls}
+        - name: client-ca
+          secret: {secretName: "clients-ca", items: [{key: ca.crt, path: ca.crt}]}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim

@@ -60,6 +60,7 @@ impl Request {
             Api::OffsetCommit | Api::CreateTopics | Api::OffsetForLeaderEpoch => 2,
             Api::ListOffsets | Api::OffsetFetch | Api::DeleteTopics => 1,
             Api::DescribeConfigs | Api::DescribeLogDirs | Api::DescribeAcls => 1,
+            Api::CreateAcls | Api::DeleteAcls | Api::ListConfigResources => 1,
             Api::FindCoordinator | Api::WriteTxnMarkers => 1,
             Api::ShareGroupHeartbeat | Api::ShareGroupDescribe => 1,
             Api::ShareFetch | Api::ShareAcknowledge => 1,
@@ -223,6 +224,12 @@ impl Request {
                 .tags()
                 .list(&[(); 0], |_, ()| {})
                 .tags(),
+            Api::CreateAcls | Api::DeleteAcls => {
+                to.i32(1).i8(2).string(topic).i8(3);
+                to.string("User:any").string("*").i8(3).i8(3)
+            }
+            Api::ListConfigResources => to.list(&[(); 0], |_, ()| {}).tags(),
+            Api::DescribeTopicPartitions => one(to).string(topic).tags().i32(10).i8(-1).tags(),
             // A filter that selects everything.
             Api::DescribeAcls => to
                 .i8(1)
@@ -377,6 +384,9 @@ fn read(api: Api, from: &mut Reader<'_>) -> Result<(i16, i64), Malformed> {
         | Api::DescribeLogDirs
         | Api::AlterConfigs
         | Api::IncrementalAlterConfigs
+        | Api::CreateAcls
+        | Api::DeleteAcls
+        | Api::DescribeTopicPartitions
         | Api::DescribeTransactions
         | Api::ShareGroupDescribe
         | Api::ConsumerGroupDescribe => _ = (from.i32()?, skip_length(from)?),
@@ -387,6 +397,7 @@ fn read(api: Api, from: &mut Reader<'_>) -> Result<(i16, i64), Malformed> {
         | Api::EndTxn
         | Api::ListTransactions
         | Api::ListPartitionReassignments
+        | Api::ListConfigResources
         | Api::DescribeCluster
         | Api::DescribeAcls
         | Api::DescribeClientQuotas

@@ -1,5 +1,6 @@
 //! Requests to any broker of a cluster, with or without a token.
 
+use crate::authority::tunnel;
 use crate::scram::Login;
 use anyhow::{Result, ensure};
 use pubsub_tests::cluster::Cluster;
@@ -10,6 +11,7 @@ use pubsub_tests::kafka::Connection;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio_rustls::TlsConnector;
 
 /// The timeout when waiting for a condition that must eventually hold. Only a failing test waits
 /// this long.
@@ -30,6 +32,8 @@ pub(crate) struct Caller {
     pub(crate) token: Option<String>,
     /// What Kafka connections log in with instead of the token.
     pub(crate) scram: Option<Login>,
+    /// The client certificate that all connections present.
+    pub(crate) certificate: Option<TlsConnector>,
     http: Http,
 }
 
@@ -39,6 +43,7 @@ impl Caller {
             cluster,
             token: None,
             scram: None,
+            certificate: None,
             http: Http::new(),
         }
     }
@@ -57,9 +62,20 @@ impl Caller {
             Content::json(body.to_string())
         };
         match &self.token {
+            // No tunnel is used twice, so its connection must not wait in the pool.
+            None if self.certificate.is_some() => content.with("connection", "close"),
             Some(token) => content.with("authorization", &format!("Bearer {token}")),
             None => content,
         }
+    }
+
+    async fn url(&self, via: u32, path: &str) -> Result<String> {
+        let base = self.cluster.url(via);
+        let Some(client) = &self.certificate else {
+            return Ok(format!("{base}{path}"));
+        };
+        let address = tunnel(client, base.trim_start_matches("http://").parse()?).await?;
+        Ok(format!("http://{address}{path}"))
     }
 
     pub(crate) async fn send_once(
@@ -69,7 +85,7 @@ impl Caller {
         content: Content,
     ) -> Result<Answer> {
         let (method, path) = operation.split_once(' ').unwrap();
-        let url = format!("{}{path}", self.cluster.url(via));
+        let url = self.url(via, path).await?;
         self.http
             .send(method, &url, content.with("accept", "application/json"))
             .await
@@ -109,9 +125,7 @@ impl Caller {
     /// Opens an event stream.
     pub(crate) async fn stream(&self, via: u32, path: &str) -> Result<reqwest::Response> {
         let content = self.content(NO_BODY).with("accept", "text/event-stream");
-        self.http
-            .stream(&format!("{}{path}", self.cluster.url(via)), content)
-            .await
+        self.http.stream(&self.url(via, path).await?, content).await
     }
 
     /// Returns all pages of an export.
@@ -144,7 +158,10 @@ impl Caller {
     }
 
     pub(crate) async fn connect(&self, via: u32) -> Result<Connection> {
-        let address = self.cluster.place(via).kafka;
+        let mut address = self.cluster.place(via).kafka;
+        if let Some(client) = &self.certificate {
+            address = tunnel(client, address).await?;
+        }
         if let Some(login) = &self.scram {
             let mut connection = Connection::open(address).await?;
             login.run(&mut connection).await?;

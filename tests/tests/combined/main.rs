@@ -4,6 +4,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod authority;
 mod caller;
 mod identity;
 mod issuer;

@@ -7,6 +7,7 @@
 //! `indirect.rs` tests actions that brokers perform on a principal's behalf. `end_users.rs` sends
 //! every operation with a token for end users, and `patterns.rs` tests what topic patterns reveal.
 
+mod certificates;
 mod end_users;
 mod indirect;
 mod patterns;
@@ -123,6 +124,15 @@ async fn check_rows(rows: &[Row]) {
             }
         }
     }
+    check_callers(world, callers, rows, &Role::ALL).await;
+}
+
+async fn check_callers(
+    world: World,
+    callers: BTreeMap<(Principal, bool), Caller>,
+    rows: &[Row],
+    roles: &[Role],
+) {
     let matrix = Matrix {
         shared: world.fixture().await.unwrap(),
         world,
@@ -130,7 +140,7 @@ async fn check_rows(rows: &[Row]) {
     };
     let cells = rows
         .iter()
-        .flat_map(|row| Role::ALL.map(|role| (row, role)));
+        .flat_map(|row| roles.iter().map(move |role| (row, *role)));
     let checks = futures::stream::iter(cells).map(async |(row, role)| {
         matrix
             .check(row, role)

@@ -392,6 +392,11 @@ fn kafka_apis() -> Vec<Row> {
         kafka(Api::DescribeUserScramCredentials, Need::Administrator),
         // Everyone gets `POLICY_VIOLATION` (44).
         kafka(Api::AlterUserScramCredentials, Need::Token).result(44),
+        // Everyone gets `SECURITY_DISABLED` (54).
+        kafka(Api::CreateAcls, Need::Token).result(54),
+        kafka(Api::DeleteAcls, Need::Token).result(54),
+        kafka(Api::DescribeTopicPartitions, SEE_TOPIC),
+        kafka(Api::ListConfigResources, SEE_TOPIC).lists("{topic}"),
         kafka(Api::JoinGroup, CONSUME),
         kafka(Api::SyncGroup, CONSUME).with_member(),
         kafka(Api::Heartbeat, CONSUME).with_member(),

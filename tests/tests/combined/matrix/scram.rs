@@ -1,13 +1,12 @@
 //! SCRAM users: their rights on every Kafka API, their secrets, revocation and re-authentication.
 
+use super::check_callers;
 use super::principals::Principal;
 use super::rows::{Operation, rows};
 use super::world::{Role, World};
-use super::{Matrix, ROWS_AT_ONCE, assert_all};
 use crate::caller::{Caller, NO_BODY, items};
 use crate::scram::{Login, SHA_256, SHA_512};
-use anyhow::{Context, Result};
-use futures::StreamExt;
+use anyhow::Result;
 use pubsub_core::kafka::Api;
 use pubsub_tests::http::Answer;
 use pubsub_tests::kafka::Connection;
@@ -89,21 +88,7 @@ async fn a_scram_user_needs_exactly_its_grants_for_every_kafka_api() -> Result<(
         }
     }
 
-    let matrix = Matrix {
-        shared: world.fixture().await?,
-        world,
-        callers,
-    };
-    let cells = rows
-        .iter()
-        .flat_map(|row| [Role::Leader, Role::Neither].map(|role| (row, role)));
-    let checks = futures::stream::iter(cells).map(async |(row, role)| {
-        matrix
-            .check(row, role)
-            .await
-            .with_context(|| format!("{} at {role:?}", row.name()))
-    });
-    assert_all(checks.buffer_unordered(ROWS_AT_ONCE).collect().await);
+    check_callers(world, callers, &rows, &[Role::Leader, Role::Neither]).await;
     Ok(())
 }
 

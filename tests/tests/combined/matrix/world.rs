@@ -1,6 +1,7 @@
 //! The environment of the authorization tests: a cluster with authentication enabled, the roles of
 //! its brokers, and the topics and groups that the requests refer to.
 
+use crate::authority::Authority;
 use crate::caller::{Caller, NO_BODY, items, until};
 use crate::issuer::Issuer;
 use anyhow::{Result, ensure};
@@ -25,13 +26,22 @@ pub(super) const SECRET_VALUE: &str = "for-the-team-only";
 pub(super) const AUDIENCE: &str = "pubsub.test";
 
 static ISSUER: LazyLock<Issuer> = LazyLock::new(Issuer::start);
+pub(super) static AUTHORITY: LazyLock<Authority> = LazyLock::new(Authority::new);
 static CLUSTER: Shared = Shared::new(|| {
+    // A static is never dropped, so these files go where `cargo clean` removes them.
+    let tls = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))
+        .unwrap()
+        .keep();
+    AUTHORITY.install(&tls).unwrap();
+    let client_ca = tls.join("ca.crt");
     let issuers = json!([ISSUER.entry("corp")]).to_string();
     let environment = [
         ("PUBSUB_AUTH", "on"),
         ("PUBSUB_AUDIENCE", AUDIENCE),
         ("PUBSUB_OIDC_ISSUERS", &issuers),
         ("PUBSUB_ADMINS", "group:corp:ops"),
+        ("PUBSUB_TLS_DIR", tls.to_str().unwrap()),
+        ("PUBSUB_TLS_CLIENT_CA_FILE", client_ca.to_str().unwrap()),
     ];
     let environment = environment
         .map(|(name, value)| (name.to_owned(), value.to_owned()))

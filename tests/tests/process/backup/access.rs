@@ -180,6 +180,24 @@ async fn a_backup_keeps_the_verifiers_of_scram_users_in_an_extended_format() {
     assert_eq!(call(&target, EXPORT, Value::Null).await, before);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_keeps_the_certificates_of_grants_in_format_6() {
+    let (source, target) = tokio::join!(cluster(), cluster());
+    let root = token(Subject::Administrator);
+    let dir = TempDir::new().unwrap();
+    fill(&source, "shop").await;
+    let grant = json!({"certificates": ["CN=shop"], "topics": ["shop"], "allow": ["read"]});
+    call(&source, "PUT /admin/grants/shop", grant.clone()).await;
+
+    let manifest = done(&run(&source, 1, &root, ("backup", dir.path()), &[]).await);
+    assert_eq!(manifest["version"], 6);
+    done(&run(&target, 1, &root, ("restore", dir.path()), &[]).await);
+    assert_eq!(
+        call(&target, "GET /admin/grants", Value::Null).await["shop"],
+        grant
+    );
+}
+
 /// Returns the queue of the group `shop-workers`, as a token is shown it.
 async fn queue(cluster: &Cluster, via: u32, token: &str) -> Value {
     let describe = "GET /groups/shop-workers";
