@@ -305,6 +305,8 @@ impl Cluster {
                 "PUBSUB_KAFKA_PORT".to_owned(),
                 place.kafka.port().to_string(),
             ));
+            let delay = "PUBSUB_KAFKA_INITIAL_REBALANCE_DELAY_MS";
+            variables.push((delay.to_owned(), "50".to_owned()));
         }
         if self.settings.static_peers {
             let places: Vec<BrokerLayout> = self

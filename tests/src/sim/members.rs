@@ -2,6 +2,7 @@
 //! and crash. Under any consumer or broker fault, a partition has only one owner (G1), and every
 //! record is eventually processed (G2).
 
+mod assigning;
 mod kafka;
 mod subscriber;
 
@@ -9,7 +10,7 @@ use super::checks::groups::GroupChecks;
 use super::checks::{Checked, ensure};
 use super::world::{Flow, World};
 use pubsub_core::control::Ticket;
-use pubsub_core::group::kafka::{Annotation, Assigned};
+use pubsub_core::group::kafka::{Annotation, Assigned, Operation};
 use pubsub_core::group::requests::{self, Decoder};
 use pubsub_core::group::{
     CommitOffset, GroupError, GroupReply, GroupRequest, Held, JoinTopic, Joined, Reader,
@@ -52,6 +53,8 @@ struct Member {
     kafka: Option<kafka::Client>,
     /// Whether this consumer uses Kafka's consumer group protocol (KIP-848).
     is_subscriber: bool,
+    /// Set while this Kafka client takes part in the members' own assignment.
+    assigning: Option<assigning::Phase>,
 }
 
 #[derive(Clone, Debug)]
@@ -67,6 +70,7 @@ enum Asked {
     },
     Leave,
     Heartbeat(Decoder<Assigned>),
+    Assigning,
 }
 
 /// A request that has no response yet.
@@ -74,6 +78,8 @@ enum Asked {
 struct Ask {
     name: String,
     what: Asked,
+    /// Whether the members assigned the sender's partitions, so that the log names no owner.
+    is_assigning: bool,
     sent: u64,
     /// For each partition, the highest committed offset that any consumer had received from the
     /// coordinator when this request was sent.
@@ -124,6 +130,7 @@ impl Members {
         let is_subscriber = self.lives % 3 + self.subscribers_of_three > 2;
         Member {
             name: format!("c{}", self.lives),
+            assigning: (kafka.is_some() && self.kafka.assigns).then_some(assigning::Phase::Join),
             kafka,
             is_subscriber,
             ..Member::default()
@@ -219,10 +226,12 @@ impl World {
             return;
         }
         member.waiting = None;
-        if member.kafka.is_some() {
+        let assigning = member.assigning.clone();
+        if member.kafka.is_some() && assigning.is_none() {
             return self.kafka_acts(which);
         }
         match self.rng.below(10) {
+            0..4 if let Some(phase) = assigning => self.assigning_continues(which, phase),
             0..4 if self.members.list[which].is_subscriber => self.subscriber_beats(which, false),
             0..4 => self.member_joins(which),
             4..7 => self.member_reads(which),
@@ -288,6 +297,7 @@ impl World {
         let ask = Ask {
             name,
             what,
+            is_assigning: self.members.list[which].assigning.is_some(),
             sent: self.now,
             told: self.members.told.clone(),
         };
@@ -382,7 +392,8 @@ impl World {
             member_epoch: Some(member_epoch),
             again: false,
             instance: None,
-            annotation: member.is_subscriber.then(Annotation::default),
+            annotation: (member.is_subscriber || member.assigning.is_some())
+                .then(Annotation::default),
             transaction: None,
         });
         let ticket = self.note_ask(
@@ -399,7 +410,8 @@ impl World {
     /// Simulates the crash of a consumer, and replaces it with a consumer that has a new name. The
     /// crashed consumer's last offset commit may still arrive up to 15 seconds later.
     fn member_dies(&mut self, which: usize) {
-        if self.members.list[which].kafka.is_some() {
+        let member = &self.members.list[which];
+        if member.kafka.is_some() && member.assigning.is_none() {
             return self.kafka_exits(which, false);
         }
         if let Some((ticket, request)) = self.commit_of(which) {
@@ -410,6 +422,12 @@ impl World {
     }
 
     pub(crate) fn member_leaves(&mut self, which: usize) {
+        if self.members.list[which].assigning.is_some() {
+            let id = consumer(&self.members.list[which].name);
+            self.assigning_sends(which, Operation::Leave(id));
+            self.members.list[which] = self.members.born();
+            return;
+        }
         if self.members.list[which].kafka.is_some() {
             return self.kafka_exits(which, true);
         }
@@ -454,6 +472,9 @@ impl World {
             if let Asked::Heartbeat(decoder) = ask.what {
                 return self.subscriber_answered(which, &ask, decoder.decode(result));
             }
+            if let Asked::Assigning = ask.what {
+                return self.assigning_answered(which, &ask, result);
+            }
         }
         match (&ask.what, result) {
             (
@@ -463,7 +484,7 @@ impl World {
                     ..
                 },
                 Err(GroupError::Fenced),
-            ) => {
+            ) if !ask.is_assigning => {
                 members.fenced += 1;
                 if let Some(member) = which.map(|which| &mut members.list[which]) {
                     member.epochs.remove(topic);
@@ -516,19 +537,21 @@ impl World {
                 Ok(_),
             ) => {
                 members.commits += 1;
-                if !void {
+                if !void && !ask.is_assigning {
                     members
                         .checks
                         .acknowledged(&ask.name, *member_epoch, *partition, *offset)?;
                 }
                 members.tell(*partition, *offset);
-                if let Some(which) = which.filter(|which| !members.list[*which].is_subscriber) {
+                let is_native =
+                    |which: &usize| !members.list[*which].is_subscriber && !ask.is_assigning;
+                if let Some(which) = which.filter(is_native) {
                     members.list[which]
                         .leases
                         .insert(partition.topic, ask.sent + LEASE_MS);
                 }
             }
-            (Asked::Leave | Asked::Heartbeat(_), Ok(_)) | (_, Err(_)) => {}
+            (Asked::Leave | Asked::Heartbeat(_) | Asked::Assigning, Ok(_)) | (_, Err(_)) => {}
         }
         Ok(())
     }

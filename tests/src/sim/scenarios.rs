@@ -339,6 +339,10 @@ pub const NAMED: &[Scenario] = &[
         groups::kafka_subscribers_under_faults,
     ),
     three(
+        "assigning_members_meet_others",
+        groups::assigning_members_meet_others,
+    ),
+    three(
         "workers_of_lost_coordinators",
         groups::workers_of_lost_coordinators,
     ),

@@ -4,6 +4,7 @@ mod admin;
 mod faults;
 mod ids;
 mod offsets;
+mod recreated;
 mod requests;
 
 use pubsub_tests::cluster::shared::Shared;

@@ -95,6 +95,7 @@ mutants! {
     refusing_without_proof_is_found: UnprovenRefusal in "replaced_leader_denies_a_record" x 5;
     deleting_what_is_not_committed_is_found: TrimUncommitted in "replication_storm" x 40;
     taking_commits_of_anybody_is_found: FencedCommits in "zombie_consumer_commit" x 5;
+    a_takeover_that_does_not_wait_is_found: TakeoverWithoutRelease in "assigning_members_meet_others" x 30;
     ending_sessions_by_a_failover_is_found: SessionsOfBefore in "group_coordinator_failover_steals" x 5;
     answering_before_the_commit_is_found: AnswerBeforeCommit in "group_coordinator_failover_steals" x 5;
     answering_workers_before_the_commit_is_found: AnswerBeforeCommit in "workers_of_lost_coordinators" x 20;

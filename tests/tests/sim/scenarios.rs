@@ -103,6 +103,7 @@ scenarios! {
     kafka_members_under_faults
     kafka_subscribers_rebalance
     kafka_subscribers_under_faults
+    assigning_members_meet_others
     workers_of_lost_coordinators
     redrives_under_faults
     late_transactional_requests

@@ -73,7 +73,9 @@ const EXEMPT: &[(&str, &[&str])] = &[
             "DescribeLogDirs",
             "DescribeProducers",
             "DescribeShareGroupOffsets",
+            "DescribeTopicPartitions",
             "DescribeUserScramCredentials",
+            "ListConfigResources",
             "ListGroups",
             "ListPartitionReassignments",
             "ListTransactions",
@@ -81,7 +83,10 @@ const EXEMPT: &[(&str, &[&str])] = &[
             "ShareGroupDescribe",
         ],
     ),
-    ("It is always refused", &["AlterUserScramCredentials"]),
+    (
+        "It is always refused",
+        &["AlterUserScramCredentials", "CreateAcls", "DeleteAcls"],
+    ),
     (
         "It needs a hanging transaction, which the model reports as a bug",
         &["POST /admin/transactions/abort", "WriteTxnMarkers"],

@@ -25,7 +25,7 @@ type Process = (BrokerId, u64);
 pub(super) struct Client {
     /// Whether the consumer uses cooperative rebalancing, in which it keeps reading its partitions
     /// while it rejoins the group.
-    cooperative: bool,
+    pub(super) cooperative: bool,
     connected: Option<Process>,
     /// The broker process through which the consumer last joined, and the time of that join.
     joined: Option<(Process, u64)>,
@@ -69,6 +69,8 @@ struct Asked {
 pub struct KafkaSide {
     /// How many out of every three new consumers are Kafka clients.
     pub of_three: u64,
+    /// Whether new Kafka clients try to assign the partitions themselves.
+    pub assigns: bool,
     machines: BTreeMap<Process, classic::Members>,
     sent: BTreeMap<Ticket, Sent>,
     asked: BTreeMap<Ticket, Asked>,
@@ -86,7 +88,7 @@ impl KafkaSide {
 }
 
 impl Member {
-    fn client(&mut self) -> &mut Client {
+    pub(super) fn client(&mut self) -> &mut Client {
         self.kafka.as_mut().expect("a Kafka consumer")
     }
 

@@ -4,13 +4,13 @@
 use super::{Ask, Asked, LEASE_MS, consumer, group};
 use crate::sim::checks::Checked;
 use crate::sim::world::World;
-use pubsub_core::group::kafka::{Assigned, Heartbeat, Profile, Subscription};
+use pubsub_core::group::kafka::{Assigned, Heartbeat, Partitions, Profile, Subscription};
 use pubsub_core::group::{GroupError, requests};
 use pubsub_core::ids::{Offset, TopicPartition};
 
 /// The rebalance timeout, in milliseconds. It is longer than any run, so that only the session
 /// timeout can expire a member.
-const REBALANCE_MS: u64 = 3_600_000;
+pub(super) const REBALANCE_MS: u64 = 3_600_000;
 
 impl World {
     /// Joins the group or sends a heartbeat. If `leaves` is set, leaves the group instead.
@@ -64,9 +64,6 @@ impl World {
         ask: &Ask,
         result: Result<Assigned, GroupError>,
     ) -> Checked {
-        let void = self.groups_are_excused();
-        let now = self.now;
-        let topics = self.shared_topics();
         let members = &mut self.members;
         let (epoch, partitions) = match result {
             Ok(Assigned {
@@ -82,12 +79,27 @@ impl World {
             }
             _ => return Ok(()),
         };
+        self.member_is_assigned(which, ask, epoch, &partitions)
+    }
+
+    /// A Kafka consumer starts to read exactly these partitions.
+    pub(super) fn member_is_assigned(
+        &mut self,
+        which: usize,
+        ask: &Ask,
+        epoch: i32,
+        partitions: &Partitions,
+    ) -> Checked {
+        let void = self.groups_are_excused();
+        let now = self.now;
+        let topics = self.shared_topics();
+        let members = &mut self.members;
         members.list[which]
             .owned
             .retain(|at, _| partitions.contains(&(at.topic, at.partition)));
         for at in partitions
-            .into_iter()
-            .map(|(topic, partition)| TopicPartition { topic, partition })
+            .iter()
+            .map(|&(topic, partition)| TopicPartition { topic, partition })
         {
             // A real client would send an `OffsetFetch` request here. The simulator reads the
             // committed offset directly from the checker's state instead.

@@ -164,6 +164,43 @@ pub(super) fn kafka_subscribers_under_faults(world: &mut World) -> Flow {
     ordinary(world)
 }
 
+/// Kafka consumers assign the partitions themselves, until native consumers or those of the consumer
+/// protocol join. The coordinator fails at random moments.
+pub(super) fn assigning_members_meet_others(world: &mut World) -> Flow {
+    let topic = world.create_topic("orders", 2, 3, 2)?;
+    world.members.kafka.assigns = true;
+    world.members.kafka.of_three = 3;
+    world.begin_groups()?;
+    for round in 0..8 {
+        let partition = round % 2;
+        world.publish_acked(TopicPartition { topic, partition }, CONVERGE_MS)?;
+        for turn in 0..world.rng.between((30, 120)) {
+            if world.rng.chance(100) {
+                world.random_member();
+            }
+            world.member_acts(usize::try_from(turn % 3).expect("a small number"));
+            let pause = world.rng.between((1, 40));
+            world.run_for(pause)?;
+        }
+
+        if round == 2 {
+            world.members.kafka.of_three = 1;
+            world.members.subscribers_of_three = world.rng.below(2);
+        }
+        let which = usize::from(world.rng.chance(500));
+        world.member_leaves(which);
+        let coordinator = world
+            .groups_partition()
+            .and_then(|at| world.entry(at)?.leader);
+        match (coordinator, world.rng.below(5)) {
+            (Some(id), 0) => restart(world, id),
+            (Some(id), 1) => world.pause(id, 2_500, true),
+            _ => {}
+        }
+    }
+    world.heal_and_converge()
+}
+
 /// Work queue workers reserve single records. They acknowledge a record, report it as failed, or
 /// crash while they hold it. Meanwhile, the group's coordinator fails repeatedly.
 pub(super) fn workers_of_lost_coordinators(world: &mut World) -> Flow {

@@ -169,6 +169,7 @@ impl Run {
             membership,
             id,
             epoch: 0,
+            is_leader: false,
         };
         // Retry the join and the commit on errors. The member may lose its coordinator, and then
         // rejoins with the same member id.
@@ -190,6 +191,8 @@ impl Run {
             );
             let response = self.caller.send(self.via, &poll, NO_BODY).await?;
             ensure!(response.status == 409, "{response}");
+        } else if member.is_leader {
+            self.meet_http_consumer(&mut member, &commit, &all).await?;
         }
         until("the member leaves", async || {
             let outcome = member.leave(&commit.group).await;
@@ -208,6 +211,55 @@ impl Run {
             "a member of the consumer protocol commits",
             membership == Membership::Subscriber,
         );
+        Ok(())
+    }
+
+    /// Lets an HTTP consumer join and leave a group whose only member has assigned itself `all`.
+    async fn meet_http_consumer(
+        &mut self,
+        member: &mut Member,
+        commit: &Request,
+        all: &[i32],
+    ) -> Result<()> {
+        let other = json!({"topic": commit.topic, "group_id": commit.group, "consumer_id": "one"});
+        let subscribe = async || self.caller.call(self.via, "POST /subscribe", &other).await;
+        let joined = subscribe().await?;
+        ensure!(
+            items(&joined["partitions"]).is_empty(),
+            "a partition has two owners: {joined}"
+        );
+
+        until("the member commits before it releases", async || {
+            let outcome = member.commit(commit).await;
+            self.reconnect_after(outcome, member).await
+        })
+        .await?;
+        let mut rejoin = async || {
+            let outcome = member.join(commit, all).await;
+            self.reconnect_after(outcome, member).await
+        };
+        let owned = until("the member joins again", &mut rejoin).await?;
+
+        // With one partition, a consumer whose session has expired would be refused.
+        if all.len() > 1 {
+            let joined = subscribe().await?;
+            let is_shared = |it: &Value| owned.iter().any(|index| it["partition"] == *index);
+            ensure!(
+                !items(&joined["partitions"]).iter().any(is_shared),
+                "a partition has two owners: {owned:?} and {joined}"
+            );
+        }
+
+        self.caller
+            .call(self.via, "POST /unsubscribe", &other)
+            .await?;
+        until("the member gets all partitions back", async || {
+            let owned = rejoin().await?;
+            ensure!(owned == all, "it has {owned:?}");
+            Ok(())
+        })
+        .await?;
+        self.reach("the broker takes an assignment over", !member.is_leader);
         Ok(())
     }
 
@@ -303,11 +355,13 @@ struct Member {
     /// The member's generation id in the classic group protocol, or its member epoch in the
     /// consumer protocol (KIP-848).
     epoch: i32,
+    /// Whether the member's last join made it assign the partitions.
+    is_leader: bool,
 }
 
 impl Member {
-    /// Joins the group and returns the member's partitions. If the member uses a client-side
-    /// assignor, it assigns all partitions in `all` to itself.
+    /// Joins the group and returns the member's partitions. If the member becomes the group's
+    /// leader, it assigns all partitions in `all` to itself.
     async fn join(
         &mut self,
         Request { group, topic, .. }: &Request,
@@ -335,7 +389,7 @@ impl Member {
         let code = from.i16()?;
         let generation = from.i32()?;
         let _assignor = from.nullable_string()?;
-        let _leader = from.string()?;
+        self.is_leader = !from.string()?.is_empty();
         if [0, MEMBER_ID_REQUIRED].contains(&code) {
             self.id = from.string()?.to_owned();
             self.epoch = generation;
@@ -344,7 +398,8 @@ impl Member {
             self.id.clear();
         }
         ensure!(code == 0, "JoinGroup returned error code {code}");
-        let shares = (self.membership == Membership::ClientAssigned)
+        let shares = self
+            .is_leader
             .then(|| assignment(&[(topic.clone(), all.to_vec())]));
         let response = self.kafka.call(Api::SyncGroup, 0, |to| {
             to.string(group).i32(self.epoch).string(&self.id);

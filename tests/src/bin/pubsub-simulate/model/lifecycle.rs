@@ -147,6 +147,8 @@ impl Run {
         partitions: usize,
         murmur2: bool,
     ) -> Result<()> {
+        let listing = self.caller.get(self.via, "/admin/mirrors").await?;
+        let is_remembered = listing["feature_level"].as_u64() >= Some(10);
         self.delete(topic, protocol).await?;
         self.delayed.take_if(|(target, ..)| *target == topic);
         self.followers.forget(topic);
@@ -158,7 +160,7 @@ impl Run {
             ..Topic::default()
         };
         self.create(topic, protocol, partitions, murmur2).await?;
-        self.commit_without(&[topic]).await?;
+        self.commit_without(&[topic], is_remembered).await?;
         self.check_queue(topic, 0).await?;
         self.check_queue(topic, 1).await
     }
@@ -530,7 +532,7 @@ impl Run {
             "a backup is taken during a transaction",
             self.transaction.is_open(),
         );
-        self.commit_without(&[0, 1]).await?;
+        self.commit_without(&[0, 1], false).await?;
         self.await_delayed().await?;
         for topic in 0..TOPICS {
             self.retake_if_compacted(topic).await?;

@@ -28,7 +28,7 @@ pub(super) enum Verdict {
 /// The protocol by which a Kafka consumer joins its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Membership {
-    /// The classic protocol with a standard assignor.
+    /// The classic protocol with a standard assignor. An HTTP consumer then makes the broker assign.
     BrokerAssigned,
     /// The classic protocol with a custom assignor.
     ClientAssigned,

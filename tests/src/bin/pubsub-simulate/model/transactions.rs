@@ -228,9 +228,9 @@ impl Run {
     }
 
     /// Commits the open transaction after the topics in `topics` were deleted and recreated. The
-    /// commit must not affect the recreated topics. Afterwards the producer is discarded, because
-    /// its sequence numbers are no longer valid.
-    pub(super) async fn commit_without(&mut self, topics: &[usize]) -> Result<()> {
+    /// commit must not affect the recreated topics. Unless the producer `continues` its sequences
+    /// in them, it is discarded.
+    pub(super) async fn commit_without(&mut self, topics: &[usize], continues: bool) -> Result<()> {
         self.transaction
             .partitions
             .retain(|(topic, _)| !topics.contains(topic));
@@ -238,7 +238,11 @@ impl Run {
             .offsets
             .retain(|(topic, _), _| !topics.contains(topic));
         self.end_transaction(Ending::Commit).await?;
-        self.transaction.producer = None;
+        self.transaction.producer.take_if(|_| !continues);
+        self.reach(
+            "a producer outlives its topic",
+            self.transaction.producer.is_some(),
+        );
         Ok(())
     }
 }
