@@ -2,7 +2,7 @@
 # Compares Pubsub with Apache Kafka, using real clients and programs. tests/README.md describes the tests.
 #
 #   differential [PATTERN]   runs the scenarios whose names match, and compares with Kafka's recorded results
-#   differential patterns    runs only the tests of what Kafka lacks: streams of patterns, and validation
+#   differential patterns    runs only the tests that are not compared: certificates, streams of patterns, and validation
 #   record [PATTERN]         runs them against Kafka, and records the results
 #   applications [PATTERN]   runs Kafka's tools, Streams, Connect, MirrorMaker 2, older clients, Flink, Debezium and Spark
 #                            (a pattern of `pytest -k`)
@@ -111,10 +111,10 @@ if [ "$mode" = applications ] || [ "$mode" = chaos ]; then
     fi
     "$python" -u -m pytest -v --tb=short --timeout 900 -W ignore -p no:cacheprovider --noconftest -p shared_fixtures "${selection[@]}"
 else
-    compile "$KAFKA_JARS" "$sources"/differential/*.java "$sources"/{patterns,validation}/*.java
+    compile "$KAFKA_JARS" "$sources"/differential/*.java "$sources"/{certificates,patterns,validation}/*.java
     # These tests need features that Kafka lacks, so there is nothing to record from it.
     if [ "$mode" = differential ] && [[ -z $pattern || $pattern = patterns ]]; then
-        "$python" -m pytest -q --tb=short --timeout 180 -p no:cacheprovider --noconftest "$sources"/{patterns,validation}/check_*.py
+        "$python" -m pytest -q --tb=short --timeout 180 -p no:cacheprovider --noconftest "$sources"/{certificates,patterns,validation}/check_*.py
     fi
     [ "$pattern" = patterns ] || DEFAULT_PARTITIONS=2 "$python" "$sources/differential/run.py" "$mode" "$pattern"
 fi

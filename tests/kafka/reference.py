@@ -64,7 +64,8 @@ class Pubsub(Cluster):
 class Kafka:
     """Brokers with ids from 1. The controller is the first of them, or a process of its own if that broker may fail."""
 
-    def __init__(self, brokers: int = 3, separate_controller: bool = False, long_transactions: bool = False) -> None:
+    def __init__(self, brokers: int = 3, separate_controller: bool = False, long_transactions: bool = False, acls: bool = False) -> None:
+        self._acls = acls
         self._long_transactions = long_transactions
         self.directory = Path(tempfile.mkdtemp(prefix="pubsub-kafka-"))
         self.kafka = [f"127.0.0.1:{free_port()}" for _ in range(brokers)]
@@ -127,6 +128,10 @@ class Kafka:
         }
         if self._long_transactions:
             settings["transaction.max.timeout.ms"] = 3_600_000
+        if self._acls:
+            settings["authorizer.class.name"] = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+            settings["super.users"] = "User:ANONYMOUS"
+            settings["allow.everyone.if.no.acl.found"] = "true"
         users = []
         for mechanism in SCRAM_MECHANISMS:
             prefix = f"listener.name.sasl_plaintext.{mechanism.lower()}"

@@ -18,6 +18,10 @@ final class AdminVersions {
         cases.put("DescribeLogDirs", AdminVersions::describeLogDirs);
         cases.put("DescribeCluster", AdminVersions::describeCluster);
         cases.put("DescribeAcls", AdminVersions::describeAcls);
+        cases.put("CreateAcls", AdminVersions::createAcls);
+        cases.put("DeleteAcls", AdminVersions::deleteAcls);
+        cases.put("DescribeTopicPartitions", AdminVersions::describeTopicPartitions);
+        cases.put("ListConfigResources", AdminVersions::listConfigResources);
         cases.put("DescribeClientQuotas", AdminVersions::describeClientQuotas);
         cases.put("DescribeUserScramCredentials", AdminVersions::describeScramUsers);
         cases.put("AlterUserScramCredentials", AdminVersions::alterScramUsers);
@@ -106,6 +110,32 @@ final class AdminVersions {
                  operation: 1, permissionType: 1}""");
         // SECURITY_DISABLED. The tests of applications list real grants.
         wire.expect(response, "{errorCode: 54, resources: []}");
+    }
+
+    private static void createAcls(Scenario s, int version) throws Exception {
+        Wire wire = s.broker(1);
+        JsonNode response = wire.send("CreateAcls", version, """
+                {creations: [{resourceType: 2, resourceName: 'a', principal: 'User:a', host: '*', operation: 3, permissionType: 3}]}""");
+        wire.expect(response, "{results: [{errorCode: 54}]}");
+        Versions.equal(response.toString().contains("pubsub grant set"), !Versions.REFERENCE);
+    }
+
+    private static void deleteAcls(Scenario s, int version) throws Exception {
+        Wire wire = s.broker(1);
+        JsonNode response = wire.send("DeleteAcls", version, "{filters: [{resourceTypeFilter: 1, operation: 1, permissionType: 1}]}");
+        wire.expect(response, "{filterResults: [{errorCode: 54, matchingAcls: []}]}");
+    }
+
+    private static void describeTopicPartitions(Scenario s, int version) throws Exception {
+        Wire wire = s.broker(1);
+        wire.expect(wire.send("DescribeTopicPartitions", version, "{topics: [{name: '%s'}, {name: '%1$s-none'}]}", s.name),
+                "{topics: [{name: '%s', isInternal: false, partitions: [{partitionIndex: 0, offlineReplicas: []}]}, {errorCode: 3}]}", s.name);
+    }
+
+    private static void listConfigResources(Scenario s, int version) throws Exception {
+        Wire wire = s.broker(1);
+        JsonNode response = wire.expect(wire.send("ListConfigResources", version, version == 0 ? "{}" : "{resourceTypes: [2]}"), "{}");
+        Versions.equal(response.findValuesAsText("resourceName").contains(s.name), version > 0);
     }
 
     private static void describeClientQuotas(Scenario s, int version) throws Exception {

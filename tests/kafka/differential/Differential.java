@@ -38,6 +38,7 @@ public final class Differential {
         // The slowest first.
         Rebalances.register(all);
         ClassicGroups.register(all);
+        Assignors.register(all);
         ConsumerProtocolGroups.register(all);
         ShareGroups.register(all);
         ShareRequests.register(all);
@@ -51,6 +52,7 @@ public final class Differential {
         Producers.register(all);
         Consumers.register(all);
         Administration.register(all);
+        Listings.register(all);
         Settings.register(all);
 
         Pattern pattern = Pattern.compile(arguments[1]);

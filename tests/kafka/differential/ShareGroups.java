@@ -10,6 +10,7 @@ import java.util.Map;
 import java.util.Set;
 import java.util.TreeMap;
 import java.util.function.Function;
+import java.util.regex.Pattern;
 import org.apache.kafka.clients.admin.AlterConfigOp;
 import org.apache.kafka.clients.admin.AlterConfigOp.OpType;
 import org.apache.kafka.clients.admin.Config;
@@ -41,6 +42,8 @@ final class ShareGroups {
         all.add("share.transactions", ShareGroups::transactions);
         all.add("share.admin", ShareGroups::admin);
         all.add("share.configs", ShareGroups::configs);
+        all.add("share.dead-letters", ShareGroups::deadLetters);
+        all.add("share.max-bytes", ShareGroups::maxBytes);
     }
 
     /** Sets a group's settings, and waits until every broker has them. */
@@ -326,6 +329,53 @@ final class ShareGroups {
     }
 
     /** The group never has a member. */
+    private static void deadLetters(Scenario s) throws Exception {
+        String prefix = "errors.deadletterqueue.", target = "dlq." + s.name;
+        s.topic(1);
+        s.create(new NewTopic(target, 1, (short) 3).configs(Scenario.settings(prefix + "group.enable=true")));
+        s.check("internal name", () -> alter(s, s.name, OpType.SET, prefix + "topic.name=__letters"));
+        s.check("without copies", () -> alter(s, s.name, OpType.SET, prefix + "copy.record.enable=false"));
+        configure(s, s.name, EARLIEST, prefix + "topic.name=" + target, prefix + "copy.record.enable=true");
+
+        send(s, "key", "bad");
+        work(s, member(s), 1, delivery -> REJECT);
+        var reader = s.consumer();
+        reader.assign(List.of(new TopicPartition(target, 0)));
+        var letter = s.poll(reader, 1).get(0);
+        s.note("letter", () -> letter.key() + "=" + letter.value());
+        s.note("has Kafka's headers", () -> letter.headers().lastHeader("__dlq.errors.topic") != null);
+
+        var group = new ConfigResource(ConfigResource.Type.GROUP, s.name);
+        Config described = Scenario.get(s.admin().describeConfigs(List.of(group)).all()).get(group);
+        s.note("topic", () -> described.get(prefix + "topic.name").value() + " " + described.get(prefix + "topic.name").source());
+        s.note("copies", () -> described.get(prefix + "copy.record.enable").value());
+
+        // The manual's pattern.
+        s.create(new NewTopic(s.name + ".eu", 1, (short) 1), new NewTopic(s.name + ".eu.dead", 1, (short) 1), new NewTopic(s.name + ".dead", 1, (short) 1));
+        var matching = s.consumer("group.id=" + s.name + "-pattern");
+        matching.subscribe(Pattern.compile(s.name + "\\..*(?<!\\.dead)"));
+        s.settle("pattern without dead letters", "[$.eu-0]", () -> Scenario.shares(List.of(matching)) == null ? null : matching.assignment());
+    }
+
+    /** Each record is a batch. Only the first batch of a response may exceed the limit. */
+    private static void maxBytes(Scenario s) throws Exception {
+        s.topic(1);
+        configure(s, s.name, EARLIEST);
+        List<Integer> sizes = List.of(10, 20_000, 4_000, 4_000, 4_000);
+        for (int size : sizes) {
+            send(s, "key", "x".repeat(size));
+        }
+
+        var member = member(s, "fetch.max.bytes=10000");
+        List<List<Integer>> fetches = new ArrayList<>();
+        s.await("all records arrive", () -> {
+            fetches.add(handle(member, delivery -> ACCEPT).stream().map(record -> record.value().length()).toList());
+            fetches.removeIf(List::isEmpty);
+            return fetches.stream().mapToInt(List::size).sum() >= sizes.size();
+        });
+        s.note("fetches", () -> fetches);
+    }
+
     private static void configs(Scenario s) throws Exception {
         s.note("defaults", () -> settings(s));
         configure(s, s.name, EARLIEST, LOCK + "=20000");

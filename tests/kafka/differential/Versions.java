@@ -16,8 +16,8 @@ import org.apache.kafka.common.compress.Compression;
 import org.apache.kafka.common.message.ApiMessageType;
 import org.apache.kafka.common.message.FetchResponseData;
 import org.apache.kafka.common.protocol.Errors;
-import org.apache.kafka.common.record.MemoryRecords;
-import org.apache.kafka.common.record.SimpleRecord;
+import org.apache.kafka.common.record.internal.MemoryRecords;
+import org.apache.kafka.common.record.internal.SimpleRecord;
 import org.apache.kafka.common.utils.Utils;
 
 /**
@@ -26,7 +26,7 @@ import org.apache.kafka.common.utils.Utils;
  */
 final class Versions {
     /** Kafka advertises more APIs than there are cases. */
-    private static final boolean REFERENCE = Boolean.getBoolean("reference");
+    static final boolean REFERENCE = Boolean.getBoolean("reference");
     private static final String LOGIN = "\0any\0secret";
 
     interface Case {

@@ -10,6 +10,7 @@ import java.net.Socket;
 import java.nio.ByteBuffer;
 import java.util.Base64;
 import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 import org.apache.kafka.common.Uuid;
@@ -158,7 +159,7 @@ final class Wire implements AutoCloseable {
             } else if (value == null && !field.getValue().has("tag")) {
                 json.set(field.getKey(), defaultOf(field.getValue()));
             } else if (value != null && field.getValue().has("fields")) {
-                for (JsonNode element : value) {
+                for (JsonNode element : value.isObject() ? List.of(value) : value) {
                     complete((ObjectNode) element, field.getValue());
                 }
             }

@@ -2,8 +2,8 @@ import com.fasterxml.jackson.databind.JsonNode;
 import java.util.Set;
 import org.apache.kafka.common.compress.Compression;
 import org.apache.kafka.common.protocol.Errors;
-import org.apache.kafka.common.record.MemoryRecords;
-import org.apache.kafka.common.record.SimpleRecord;
+import org.apache.kafka.common.record.internal.MemoryRecords;
+import org.apache.kafka.common.record.internal.SimpleRecord;
 import org.apache.kafka.common.utils.Utils;
 
 /** A transactional producer that sends single requests. It writes to the first partition of the scenario's topic. */
@@ -89,8 +89,8 @@ final class WireTransactor {
 
     JsonNode commitOffset(Wire group, int version, int offset) throws Exception {
         return send(group, "TxnOffsetCommit", version,
-                "{%s, groupId: '%s', topics: [{name: '%s', partitions: [{committedOffset: %d, committedMetadata: 'm'}]}]}",
-                identity(), name, s.name, offset);
+                "{%s, groupId: '%s', topics: [{name: '%s', topicId: '%s', partitions: [{committedOffset: %d, committedMetadata: 'm'}]}]}",
+                identity(), name, s.name, s.describe(s.name).topicId(), offset);
     }
 
     JsonNode fetchOffset(Wire group, boolean stable) throws Exception {

@@ -121,6 +121,9 @@ class Scenario:
         producer.flush(self.deadline)
         return results
 
+    def idempotent(self) -> Producer:
+        return Producer(self._settings({"enable.idempotence": True, "allow.auto.create.topics": False}), logger=SILENT)
+
     def transactor(self, **settings: Any) -> Producer:
         """Return an initialized producer whose transactional id is the scenario's name."""
         producer = Producer(self._settings({"transactional.id": self.name, "transaction.timeout.ms": 600_000, **settings}), logger=SILENT)
@@ -356,6 +359,28 @@ def transaction_timeout(s: Scenario) -> None:
     s.note("commit", lambda: producer.commit_transaction(s.deadline))
 
 
+def recreated_topic(s: Scenario, transactional: bool) -> None:
+    s.topic(1)
+    producer = s.transactor(allow_auto_create_topics=False) if transactional else s.idempotent()
+
+    def send(value: str) -> list[int | str]:
+        results: list[int | str] = []
+        if transactional:
+            producer.begin_transaction()
+        producer.produce(s.name, value, partition=0, on_delivery=lambda error, one: results.append(error.name() if error else one.offset()))
+        producer.flush(s.deadline)
+        if transactional:
+            producer.commit_transaction(s.deadline)
+        return results
+
+    s.note("before", lambda: send("old"))
+    s.wait("the transaction has ended", lambda: s.ends() == [1 + transactional] * 2)
+    s.call("delete_topics", [s.name])
+    s.topic(1)
+    s.note("after", lambda: send("new"))
+    s.note("read", lambda: [one.value() for one in s.read(1)])
+
+
 SCENARIOS: dict[str, Callable[[Scenario], None]] = {
     "group-range": group,
     "group-cooperative": partial(group, partition_assignment_strategy="cooperative-sticky"),
@@ -365,6 +390,8 @@ SCENARIOS: dict[str, Callable[[Scenario], None]] = {
     "transaction-offsets-consumer": partial(transaction_offsets, group_protocol="consumer"),
     "transaction-fencing": transaction_fencing,
     "transaction-timeout": transaction_timeout,
+    "recreated-idempotent": partial(recreated_topic, transactional=False),
+    "recreated-transactional": partial(recreated_topic, transactional=True),
     "static-member": static_member,
     "pattern-classic": pattern,
     "pattern-consumer": partial(pattern, group_protocol="consumer"),

@@ -5,8 +5,8 @@
   <artifactId>kafka-reference</artifactId>
   <version>1</version>
   <properties>
-    <kafka>4.2.2</kafka>
-    <!-- The file and mirror connectors could not be resolved in version 4.2.2. -->
+    <kafka>4.4.0</kafka>
+    <!-- The file and mirror connectors could not be resolved in version 4.4.0. -->
     <connectors>4.1.0</connectors>
   </properties>
   <dependencies>

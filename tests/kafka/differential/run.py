@@ -87,7 +87,7 @@ def record(pattern: str) -> bool:
         found, log = observe(kafka, kafka.sasl, pattern)
     kept = {key: value for key, value in recorded().items() if not re.search(pattern, scenario(key))}
     lines = [f"{key} = {value}\n" for key, value in sorted({**kept, **found}.items())]
-    RECORDED.write_text("# What the scenarios observe with Apache Kafka 4.2. Written by `make suite SUITE=kafka-record`.\n" + "".join(lines))
+    RECORDED.write_text("# What the scenarios observe with Apache Kafka 4.4. Written by `make suite SUITE=kafka-record`.\n" + "".join(lines))
     broken = [
         key
         for key, value in found.items()
