@@ -36,5 +36,5 @@ export PUBSUB_PROGRAM PUBSUB_RELEASED_PROGRAM PUBSUB_OLDER_PROGRAM PUBSUB_OUTDAT
 "$venv/bin/python" -m pip --version >/dev/null 2>&1 || "${PYTHON:-python3}" -m venv --clear "$venv"
 "$venv/bin/pip" install --quiet --disable-pip-version-check httpx==0.29.0 pytest==9.2.0 confluent-kafka==2.16.2 ruff
 "$venv/bin/ruff" check --quiet --no-cache "$root/tests/upgrade"
-PYTHONPATH=$root/clients/python/tests PYTHONDONTWRITEBYTECODE=1 \
+PYTHONPATH=$root/clients/python/tests:$root/tests/kafka PYTHONDONTWRITEBYTECODE=1 \
     "$venv/bin/python" -m pytest -v -s -x --tb=short -p no:cacheprovider ${selection[@]+"${selection[@]}"} "$root/tests/upgrade"

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import subprocess
-from contextlib import closing
+from contextlib import closing, nullcontext
 
-from aiokafka import AIOKafkaConsumer, TopicPartition
+import pytest
+from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
 from aiokafka.abc import AbstractTokenProvider
 from cluster import Cluster, program
 from programs import COMMANDS
@@ -38,6 +39,21 @@ def test_a_restarted_consumer_can_seek_while_its_old_session_lasts(cluster: Clus
 def run(cluster: Cluster, *arguments: str) -> str:
     environment = {"PUBSUB_CLUSTER_SECRET": SECRET, "PUBSUB_BROKERS": cluster.url(1)}
     return subprocess.check_output([program(), *arguments], env=environment, text=True, timeout=30).strip()
+
+
+@pytest.mark.parametrize("transactional_id", [None, "writer"])
+def test_a_producer_continues_in_a_recreated_topic(cluster: Cluster, transactional_id: str | None) -> None:
+    topic = new_topic(cluster)
+
+    async def produce() -> None:
+        async with AIOKafkaProducer(bootstrap_servers=cluster.kafka, enable_idempotence=True, transactional_id=transactional_id) as producer:
+            for _ in range(3):
+                async with producer.transaction() if transactional_id else nullcontext():
+                    assert (await producer.send_and_wait(topic, b"1")).offset == 0
+                run(cluster, "topic", "delete", topic, "--yes")
+                run(cluster, "topic", "create", topic)
+
+    asyncio.run(produce())
 
 
 class ShortTokens(AbstractTokenProvider):

@@ -1,8 +1,9 @@
 // platformatic.mjs BROKERS TOPIC publish CODEC   publishes the lines of standard input; ends well if all are acknowledged
 // platformatic.mjs BROKERS TOPIC read GROUP      prints what a member of the group gets, until standard input ends
+// platformatic.mjs BROKERS TOPIC describe GROUP  prints the number of the group's members
 import { createInterface } from 'node:readline';
 import { setTimeout } from 'node:timers/promises';
-import { Consumer, Producer, stringDeserializers, stringSerializers } from '@platformatic/kafka';
+import { Admin, Consumer, Producer, stringDeserializers, stringSerializers } from '@platformatic/kafka';
 
 const [brokers, topic, command, option] = process.argv.slice(2);
 const settings = { clientId: 'platformatic', bootstrapBrokers: brokers.split(','), retries: 2, retryDelay: 200 };
@@ -30,6 +31,10 @@ if (command === 'publish') {
   }
   if (waiting.length > 0) await send(waiting);
   await producer.close();
+} else if (command === 'describe') {
+  const admin = new Admin(settings);
+  console.log((await admin.describeGroups({ groups: [option] })).get(option).members.size);
+  await admin.close();
 } else {
   const consumer = new Consumer({ ...settings, groupId: option, deserializers: stringDeserializers });
   const reading = withFailover(consumer, async () => {

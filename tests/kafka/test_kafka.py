@@ -12,6 +12,7 @@ from contextlib import ExitStack, closing, suppress
 from typing import Any
 
 import confluent_kafka.admin
+import httpx
 import pytest
 from cluster import Cluster, eventually
 from programs import BUILT, CODECS, COMMANDS, JAVA, Program, codecs
@@ -105,6 +106,23 @@ def test_a_kafkajs_reset_to_the_end_does_not_rewind_the_group(cluster: Cluster) 
     topic = purged_topic(cluster)
     with Program("kafkajs", cluster, topic, "reset", topic) as admin:
         assert admin.printed(1) == ["-1"]
+
+
+@pytest.mark.skipif("platformatic" not in COMMANDS, reason="scripts/kafka-clients.sh installs it")
+def test_platformatic_describes_a_group_whoever_assigns(cluster: Cluster) -> None:
+    topic = new_topic(cluster, 2)
+
+    def members() -> list[str]:
+        with Program("platformatic", cluster, topic, "describe", topic) as admin:
+            return admin.printed(1)
+
+    with Client(cluster.urls) as client, Program("platformatic", cluster, topic, "read", topic) as reader:
+        client.producer(topic).publish(1)
+        reader.printed(1)
+        assert members() == ["1"]
+        body = {"topic": topic, "group_id": topic, "consumer_id": "http"}
+        httpx.post(f"{cluster.url(1)}/subscribe", json=body, trust_env=False).raise_for_status()
+        assert members() == ["2"]
 
 
 def test_members_of_all_kinds_share_a_group(cluster: Cluster) -> None:

@@ -36,6 +36,8 @@ class Deployment:
 
     def __init__(self, directory: Path, issuer: str = RELEASED) -> None:
         self.directory = directory
+        #: Further variables for the brokers that start from now on.
+        self.settings: dict[str, object] = {}
         #: Periods in which leaders were changed on purpose, in seconds since 1970.
         self.disruptions: list[tuple[float, float]] = []
         #: Token and ticket are issued by a released program, and must stay valid.
@@ -90,6 +92,7 @@ class Deployment:
             "DISCOVERY_URL": f"http://127.0.0.1:{self._discovery_port}",
             "PUBSUB_DATA_DIR": self.directory / f"broker-{broker}",
             "PUBSUB_AUTH": "on",
+            **self.settings,
         }
         return self._spawn(f"broker-{broker}", path, "run-broker", environment)
 

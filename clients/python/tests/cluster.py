@@ -151,6 +151,7 @@ class Cluster:
             "ELECTION_HOST": "127.0.0.1",
             "ELECTION_PORT": str(peer),
             "PUBSUB_KAFKA_PORT": str(self._kafka_ports[number]),
+            "PUBSUB_KAFKA_INITIAL_REBALANCE_DELAY_MS": "0",
             "PUBSUB_KAFKA_OUTSIDE_PORT": str(self._outside_ports[number]),
             "PUBSUB_KAFKA_OUTSIDE_ADVERTISED": self.one_address,
             "PUBSUB_DATA_DIR": str(self.directory / f"broker-{number}"),

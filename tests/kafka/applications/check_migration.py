@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import json
+import os
 import signal
 import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import closing
 
+import httpx
 import pytest
 from cluster import program
-from reference import SCRAM_USERS, Kafka, Pubsub
+from confluent_kafka import TopicPartition
+from reference import JAVA, SCRAM_USERS, Kafka, Pubsub
 from system import DEADLINE, SECRET, Programs, Target
 
 COMPACTED = {"cleanup.policy": "compact", "segment.ms": "100", "min.cleanable.dirty.ratio": "0", "max.compaction.lag.ms": "1000"}
@@ -21,7 +24,7 @@ KEYS = 10
 
 @pytest.fixture
 def source() -> Iterator[Target]:
-    with closing(Kafka(brokers=1)) as kafka:
+    with closing(Kafka(brokers=1, acls=True)) as kafka:
         yield Target(kafka)
 
 
@@ -124,3 +127,56 @@ def test_a_migration_keeps_offsets_bytes_timestamps_and_groups(source: Target, s
     start_consumer(standby, programs, "after")
     programs.wait("the group continues", lambda: set(consumed(programs, "before") + consumed(programs, "after")) == set(everything))
     assert sorted(consumed(programs, "before") + consumed(programs, "after")) == everything
+
+
+def tool(source: Target, main_class: str, arguments: str) -> None:
+    subprocess.run([*JAVA, main_class, "--bootstrap-server", source.brokers, *arguments.split()], check=True, timeout=DEADLINE)
+
+
+def test_a_migration_passes_a_forbidden_group_and_unclean_elections(source: Target, standby: Target, programs: Programs) -> None:
+    source.create("orders", 1, {"unclean.leader.election.enable": "true"})
+    source.send("orders", [{"value": "1"}])
+    for group in ["billing", "foreign"]:
+        source.await_coordinator(group)
+        with closing(source.consumer(group)) as consumer:
+            consumer.commit(offsets=[TopicPartition("orders", 0, 1)], asynchronous=False)
+    tool(source, "org.apache.kafka.tools.AclCommand", "--add --deny-principal User:any --group foreign")
+
+    override = "--source-allow-unclean-elections"
+    programs.start("mirror", mirror(source, standby, programs, "PLAIN", "run", "--topic", "orders", override))
+    programs.wait("the mirror exists", lambda: standby.partitions("orders"))
+    promotion = mirror(source, standby, programs, "PLAIN", "promote")
+    refused = subprocess.run(promotion, capture_output=True, text=True, timeout=DEADLINE, check=False)
+    assert refused.returncode != 0 and override in refused.stderr, refused.stderr
+
+    promoted = subprocess.run([*promotion, override], capture_output=True, text=True, timeout=DEADLINE, check=False)
+    assert promoted.returncode == 0 and "group foreign: Kafka returned GROUP_AUTHORIZATION_FAILED" in promoted.stderr, promoted.stderr
+    assert standby.committed("billing", "orders") == {0: 1}
+
+
+@pytest.mark.parametrize(("quota", "batch_bytes"), [(200_000, 16_384), (2_000_000, 200_000)])
+def test_a_mirror_uses_most_of_a_byte_quota(source: Target, standby: Target, programs: Programs, quota: int, batch_bytes: int) -> None:
+    """Kafka's quota sets the pace, not this machine. It allows a burst in each window of 11 s, so the first ones are left out."""
+    record_bytes, partitions = 2_000, 200
+    count = 120 * quota // record_bytes
+    source.create("orders", partitions)
+    producer = source.producer(**{"batch.size": batch_bytes, "linger.ms": 100, "queue.buffering.max.messages": count})
+    for number in range(count):
+        producer.produce("orders", os.urandom(record_bytes), partition=number * partitions // count)
+    assert producer.flush(DEADLINE) == 0
+    tool(source, "org.apache.kafka.tools.ConfigCommand", f"--alter --user any --add-config consumer_byte_rate={quota}")
+
+    with httpx.Client(base_url=standby.cluster.url(1), trust_env=False, timeout=DEADLINE) as http:
+
+        def copied() -> int:
+            time.sleep(0.5)
+            return sum(it["log_end"] for it in http.get("/replicas/orders").json().get("partitions", []))
+
+        programs.start("mirror", mirror(source, standby, programs, "PLAIN", "run", "--topic", "orders"))
+        programs.wait("the first bursts are over", lambda: copied() >= count // 5)
+        left, start = count - copied(), time.monotonic()
+        programs.wait("everything is copied", lambda: copied() == count)
+
+    share = left * record_bytes / (time.monotonic() - start) / quota
+    print(f"the mirror used {share:.0%} of {quota} bytes/s")
+    assert 0.8 <= share <= 1.2

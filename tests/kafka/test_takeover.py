@@ -1,0 +1,69 @@
+"""The broker takes over the assignment of a group that another kind of consumer joins, and revokes deleted topics."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+import httpx
+import pytest
+from cluster import eventually
+from sharing import PARTITIONS, Sharing
+from test_kafka import new_topic
+
+EAGER = {"partition.assignment.strategy": "range"}
+COOPERATIVE = {"partition.assignment.strategy": "cooperative-sticky"}
+
+
+@pytest.fixture
+def group(cluster):
+    with httpx.Client(base_url=cluster.url(1), trust_env=False, timeout=30) as http:
+
+        def call(method, path, **options):
+            response = http.request(method, path, **options).raise_for_status()
+            return response.json() if response.content else None
+
+        with closing(Sharing(new_topic(cluster, PARTITIONS), {"bootstrap.servers": cluster.kafka[0]}, call)) as sharing:
+            yield sharing
+
+
+@pytest.mark.parametrize(
+    ("first", "name", "newcomer"),
+    [
+        (EAGER, "http", None),
+        (COOPERATIVE, "http", None),
+        (COOPERATIVE, "subscriber", {"group.protocol": "consumer"}),
+        (EAGER, "cooperative", COOPERATIVE),
+    ],
+)
+def test_no_record_is_skipped_or_repeated_and_no_partition_is_owned_twice(group, first, name, newcomer):
+    group.join("a", first)
+    group.join("b", first)
+    assert group.settle()
+
+    repeats = group.repeats
+    group.join(name, newcomer)
+    assert not group.settle()
+    group.leave(name)
+    assert not group.settle()
+    assert group.repeats == repeats
+
+    group.close()
+    group.join("c", first)
+    assert group.settle()
+
+
+@pytest.mark.parametrize("settings", [EAGER, COOPERATIVE])
+def test_a_recreated_topic_is_read_from_its_start(group, settings):
+    group.join("a", settings)
+    assert group.settle()
+    count = group.sent + 1
+
+    group.call("DELETE", f"/admin/topics/{group.name}")
+    group.call("POST", "/admin/topics", params={"name": group.name, "partitions": PARTITIONS, "wait": "ready"})
+    group.call("POST", f"/topics/{group.name}/publish?partition=0", json={"records": [{"value": 1}] * count})
+
+    def first_record():
+        message = group.members["a"].poll(0.1)
+        return (message is not None and not message.error() and message.offset() == 0) or None
+
+    eventually("the first record arrives", first_record)
