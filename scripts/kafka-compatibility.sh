@@ -7,7 +7,7 @@
 #   applications [PATTERN]   runs Kafka's tools, Streams, Connect, MirrorMaker 2, older clients, Flink, Debezium and Spark
 #                            (a pattern of `pytest -k`)
 #   chaos                    runs the one of these that checks transactions under faults, for CHAOS_DURATION, and shows its progress
-#   class-path NAME          prints the class path of flink, debezium or spark. Their tests call this, so others download none of them
+#   class-path NAME          prints the class path of connect, flink, debezium or spark. Their tests call this, so others download none of them
 #
 # Packages come from wherever pip, Go and Maven are configured to get them, and are kept outside of the checkout.
 set -euo pipefail
@@ -51,6 +51,11 @@ all_jars() {
     maven -Peverything "$maven_plugin:copy-dependencies" -DoutputDirectory="$1"
 }
 
+# The connectors in the POM need classes that Kafka 4.4 has moved.
+connect_jars() {
+    maven -Peverything -Dkafka=4.2.2 "$maven_plugin:copy-dependencies" -DoutputDirectory="$1"
+}
+
 application_jars() {
     maven "$maven_plugin:copy-dependencies" -DincludeScope=runtime -DoutputDirectory="$1"
 }
@@ -67,6 +72,11 @@ compile() {
 case $mode in
 differential | record | applications | chaos) ;;
 class-path)
+    if [ "$pattern" = connect ]; then
+        jars=$(installed connect_jars "$pom")
+        printf '%s\n' "$KAFKA_BUILT:$jars/*"
+        exit
+    fi
     pom=$sources/applications/$pattern/pom.xml work=$KAFKA_BUILT/$pattern
     jars=$(installed application_jars "$pom")
     shopt -s nullglob

@@ -8,13 +8,12 @@ from typing import Any
 
 import httpx
 from cluster import free_port
-from reference import JAVA
-from system import Programs, Target
+from system import Programs, Target, jvm_with
 
 FILES = "org.apache.kafka.connect.file"
 
 
-def start_worker(target: Target, programs: Programs, name: str, address: str, jvm: list[str] = JAVA) -> None:
+def start_worker(target: Target, programs: Programs, name: str, address: str, jvm: list[str]) -> None:
     settings = {
         **{prefix + key: value for prefix in ["", "producer.", "consumer."] for key, value in target.java.items()},
         "bootstrap.servers": target.brokers,
@@ -46,7 +45,7 @@ def call(address: str, method: str, path: str, body: Any = None) -> Any:
 def test_a_worker_takes_over_the_connectors_of_one_that_is_killed(target: Target, programs: Programs) -> None:
     workers = {name: f"127.0.0.1:{free_port()}" for name in ["first", "second"]}
     for name, address in workers.items():
-        start_worker(target, programs, name, address)
+        start_worker(target, programs, name, address, jvm_with("connect"))
     programs.wait("both are healthy", lambda: all(call(address, "GET", "health") for address in workers.values()))
     lines = [f"line {index}" for index in range(200)]
     source, sink = Path(programs.file("source.txt", "\n".join(lines[:100]) + "\n")), Path(programs.file("sink.txt", ""))

@@ -12,7 +12,7 @@ import pytest
 from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
 from reference import Kafka
-from system import DEADLINE, Programs, Target
+from system import DEADLINE, Programs, Target, jvm_with
 
 GUIDE = Path(__file__).parents[3] / "docs/guides/mirrormaker.md"
 
@@ -61,7 +61,7 @@ def test_records_settings_and_group_offsets_are_copied(source: Target, target: T
     commit(100)
     before = set(target.admin.list_topics(timeout=DEADLINE).topics)
     programs.java("mirror", "org.apache.kafka.connect.mirror.MirrorMaker", programs.file("mm2.properties", configuration(source, target)),
-                  "--clusters", "pubsub")
+                  "--clusters", "pubsub", jvm=jvm_with("connect"))
     for topic in ["orders", "customers"]:
         expected = contents(source, topic)
         programs.wait(f"{topic} is copied", lambda topic=topic, expected=expected: contents(target, topic) == expected)
