@@ -348,6 +348,10 @@ impl Memberships {
         if subscriber.is_none() && membership.is_anothers((name, instance), commit.topic) {
             return Err(GroupError::TakenOver);
         }
+        // librdkafka would retry `StaleEpoch` forever, and never release the deleted topic.
+        if membership.may_mean_deleted(name, commit.topic) {
+            return Err(GroupError::UnknownMember);
+        }
         if is_kafka
             && !membership.topics.contains_key(&commit.topic)
             && membership.may_commit_unowned((name, instance), commit.member_epoch)

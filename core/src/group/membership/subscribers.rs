@@ -39,6 +39,10 @@ pub(in crate::group) struct Subscriber {
     /// The deadline for the member to release its revoked partitions.
     #[serde(skip)]
     revoke_by: Option<Mono>,
+    /// Deleted topics that the member may still read, and until when their release is awaited. It gets
+    /// no new topic meanwhile, because clients keep their position in a topic of the same name.
+    #[serde(skip)]
+    deleted: BTreeMap<TopicId, Mono>,
 }
 
 impl Subscriber {
@@ -52,6 +56,21 @@ impl Subscriber {
 
     pub(super) fn renew(&mut self, now: Mono) {
         self.expires = self.revoke_by.unwrap_or(Mono::MAX).min(now + SESSION_MS);
+    }
+
+    fn track_deleted(&mut self, now: Mono, heartbeat: &Heartbeat, wanted: &BTreeMap<TopicId, u32>) {
+        let is_owned = |topic: TopicId| {
+            let owned = heartbeat.owned.as_ref();
+            owned.is_none_or(|owned| of_topic(owned, topic).next().is_some())
+        };
+        self.deleted
+            .retain(|topic, until| now < *until && is_owned(*topic));
+
+        if self.subscription == heartbeat.subscription {
+            let gone = self.told.keys().filter(|it| !wanted.contains_key(it));
+            self.deleted
+                .extend(gone.map(|topic| (*topic, now + self.rebalance_ms)));
+        }
     }
 }
 
@@ -70,6 +89,18 @@ impl Membership {
             .iter()
             .find(|(_, member)| member.profile.id.as_str() == id)?;
         Some((name, member.subscriber.as_ref()?))
+    }
+
+    /// Returns whether a member's commit in `topic` may be meant for a deleted topic of that name.
+    pub(in crate::group) fn may_mean_deleted(&self, name: &ConsumerId, topic: TopicId) -> bool {
+        let has_joined = |topic: &TopicId| {
+            let sharing = self.topics.get(topic);
+            sharing.is_some_and(|it| it.members.contains_key(name))
+        };
+        let subscriber = self.kafka.get(name).and_then(|it| it.subscriber.as_ref());
+        !has_joined(&topic)
+            && subscriber
+                .is_some_and(|it| !it.deleted.is_empty() || !it.told.keys().all(has_joined))
     }
 
     pub(in crate::group) fn subscription(&self, id: &ConsumerId) -> Option<Subscription> {
@@ -187,6 +218,7 @@ impl Membership {
         let anew = heartbeat.epoch == 0;
         let profile = self.kafka[name].profile.clone();
         let wanted: BTreeMap<TopicId, u32> = heartbeat.topics.iter().copied().collect();
+        subscriber.track_deleted(now, heartbeat, &wanted);
         let joined = self
             .topics
             .iter()
@@ -225,7 +257,7 @@ impl Membership {
                 continue;
             }
             let is_new = member.is_none();
-            if is_new && is_full {
+            if is_new && (is_full || !subscriber.deleted.is_empty()) {
                 continue;
             }
             // If the member no longer subscribes to this topic, `count` is `None`, and so is
@@ -290,7 +322,7 @@ impl Membership {
 
         MemberReply::Assigned(Assigned {
             epoch: subscriber.epoch(),
-            is_waiting: !target.is_subset(&assigned),
+            is_waiting: !target.is_subset(&assigned) || !subscriber.deleted.is_empty(),
             partitions: Some(told),
         })
     }

@@ -98,6 +98,26 @@ fn a_new_topic_that_does_not_fit_into_the_group_ends_no_member() {
 }
 
 #[test]
+fn a_member_gets_a_recreated_topic_only_after_it_has_released_the_old_one() {
+    let mut world = World::new();
+    let mut client = Client::new("a", UNIFORM, &[(1, 1)]);
+    settle(&mut world, std::slice::from_mut(&mut client));
+
+    client.heartbeat.topics = vec![(topic(2), 1)];
+    for _ in 0..3 {
+        client.beat(&mut world).unwrap();
+        assert!(client.assigned.is_empty());
+        assert_eq!(
+            client.commit(&mut world, (topic(2), 0)),
+            Err(GroupError::UnknownMember)
+        );
+    }
+    client.reconcile();
+    client.beat(&mut world).unwrap();
+    assert_eq!(client.assigned, Partitions::from([(topic(2), 0)]));
+}
+
+#[test]
 fn a_member_that_keeps_a_revoked_partition_is_removed_after_its_rebalance_timeout() {
     let mut world = World::new();
     let [mut a, mut b] = ["a", "b"].map(|name| Client::new(name, UNIFORM, &[(1, 2)]));
