@@ -7,6 +7,7 @@ from contextlib import closing
 import httpx
 import pytest
 from cluster import eventually
+from confluent_kafka import Consumer, Producer
 from sharing import PARTITIONS, Sharing
 from test_kafka import new_topic
 
@@ -52,10 +53,10 @@ def test_no_record_is_skipped_or_repeated_and_no_partition_is_owned_twice(group,
     assert group.settle()
 
 
-@pytest.mark.parametrize("settings", [EAGER, COOPERATIVE])
+@pytest.mark.parametrize("settings", [EAGER, COOPERATIVE, {"group.protocol": "consumer"}])
 def test_a_recreated_topic_is_read_from_its_start(group, settings):
     group.join("a", settings)
-    assert group.settle()
+    assert group.settle() or "group.protocol" in settings
     count = group.sent + 1
 
     group.call("DELETE", f"/admin/topics/{group.name}")
@@ -67,3 +68,41 @@ def test_a_recreated_topic_is_read_from_its_start(group, settings):
         return (message is not None and not message.error() and message.offset() == 0) or None
 
     eventually("the first record arrives", first_record)
+
+
+def test_a_producer_finds_the_leader_of_a_recreated_topic_whose_leader_had_changed(cluster, group):
+    path = f"/admin/topics/{group.name}"
+    producer = Producer({"bootstrap.servers": cluster.kafka[0], "enable.idempotence": True, "message.timeout.ms": 30_000})
+    errors = []
+
+    def publish():
+        producer.produce(group.name, b"1", partition=0, on_delivery=lambda error, _: errors.append(error))
+        producer.flush()
+
+    for leader in (1, 2):
+        group.call("POST", f"{path}/elect", params={"partition": 0, "broker_id": leader})
+        publish()
+    group.call("DELETE", path)
+    group.call("POST", "/admin/topics", params={"name": group.name, "owner_id": 3, "wait": "ready"})
+    publish()
+    assert errors == [None] * 3
+
+
+def test_a_busy_member_that_commits_automatically_reads_a_recreated_topic_from_its_start(cluster, group):
+    def publish(count):
+        group.call("POST", f"/topics/{group.name}/publish?partition=0", json={"records": [{"value": 1}] * count})
+
+    def next_offset():
+        message = consumer.poll(0.1)
+        return None if message is None or message.error() else message.offset()
+
+    settings = {"group.id": group.name, "group.protocol": "consumer", "auto.offset.reset": "earliest"}
+    with closing(Consumer({"bootstrap.servers": cluster.kafka[0], **settings})) as consumer:
+        consumer.subscribe([group.name])
+        publish(1)
+        assert eventually("the old record arrives", next_offset) == 0
+
+        group.call("DELETE", f"/admin/topics/{group.name}")
+        group.call("POST", "/admin/topics", params={"name": group.name, "wait": "ready"})
+        publish(2)
+        assert eventually("a new record arrives", next_offset) == 0

@@ -103,7 +103,7 @@ pub(super) fn create(
         check_leader(image, leader)?;
     }
 
-    let partitions = if extras.replicas.is_empty() {
+    let mut partitions = if extras.replicas.is_empty() {
         // The requested leader applies only to partition 0.
         (0..count)
             .map(|index| load.place(index, config, leader.filter(|_| index == 0)))
@@ -111,6 +111,7 @@ pub(super) fn create(
     } else {
         load.assign(image, config, count, &extras.replicas)?
     };
+    image.deletions.continue_epochs(name, &mut partitions);
 
     let entry = Arc::new(TopicEntry {
         name: name.clone(),
@@ -274,7 +275,7 @@ pub(super) fn alter(
         if count > present {
             check_partition_quota(image, name.as_str(), count - present)?;
             let mut load = Load::of(image);
-            let partitions = if extras.replicas.is_empty() {
+            let mut partitions = if extras.replicas.is_empty() {
                 load.enough_for_new(&wanted)?;
                 (present..count)
                     .map(|index| load.place(index, &wanted, None))
@@ -282,6 +283,7 @@ pub(super) fn alter(
             } else {
                 load.assign(image, &wanted, count - present, &extras.replicas)?
             };
+            image.deletions.continue_epochs(name, &mut partitions);
             ops.push(Op::AddPartitions {
                 id: topic,
                 partitions,
