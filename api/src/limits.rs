@@ -303,6 +303,9 @@ pub const LINK_BODY_BYTES_MAX: usize = PEER_RESPONSE_BYTES_MAX;
 /// Maximum number of one group's jobs in one partition that are in flight or being dead-lettered.
 /// Waiting jobs count too, once [`WORK_SHARED_WEIGHT_MAX`] is used up.
 pub const WORK_OPEN_MAX: usize = 10_000;
+/// A queue's `max_in_flight` raises [`WORK_OPEN_MAX`] for jobs in flight up to this number, which is
+/// the limit of Amazon SQS.
+pub const WORK_IN_FLIGHT_MAX: u32 = 120_000;
 /// Maximum number of records in one partition that a work queue holds back because an earlier
 /// record with the same key is unfinished, once [`WORK_SHARED_WEIGHT_MAX`] is used up. Above this
 /// limit, all later records of the partition wait too, whatever their key.

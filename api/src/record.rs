@@ -45,7 +45,7 @@ pub use acks::Acks;
 use bytes::{BufMut, Bytes, BytesMut};
 pub use compression::Compression;
 pub use json::{check_json_text, is_json, json_strings};
-pub use kafka::{KafkaBatchError, KafkaSizes, LoggedBatch};
+pub use kafka::{KafkaBatchError, KafkaSizes, LoggedBatch, header_bytes};
 pub use large::{check_record_size, raises_record_limit};
 pub use sparse::{Keyed, Thinned};
 use std::sync::Arc;

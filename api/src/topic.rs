@@ -10,6 +10,7 @@ use crate::limits::DEDUP_WINDOW_MS_DEFAULT;
 use crate::partitioner::Partitioner;
 use crate::record::Compression;
 use crate::wire::formats::{Formats, KeyFormat, Schema, Validation, ValueFormat};
+use crate::wire::sqs::SqsQueue;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,6 +73,9 @@ pub struct StoredConfig {
     /// The JSON Schema of the values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schema: Option<Schema>,
+    /// Set if the topic is an SQS queue.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sqs: Option<Box<SqsQueue>>,
 }
 
 impl StoredConfig {
@@ -96,6 +100,7 @@ impl StoredConfig {
             key_format: KeyFormat::Auto,
             validation: Validation::Off,
             schema: None,
+            sqs: None,
         }
     }
 

@@ -15,6 +15,7 @@ pub mod purge;
 pub mod rebalance;
 pub mod redrive;
 pub mod selected;
+pub mod sqs;
 pub mod tenants;
 pub mod tokens;
 pub mod transactions;

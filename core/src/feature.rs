@@ -137,6 +137,8 @@ pub enum Feature {
     NewerKafkaSettings,
     /// Grants can name client certificates, and brokers forward requests on their behalf.
     ClientCertificates,
+    /// A topic can be an SQS queue. Coordinators accept superseded receipts, and skip jobs.
+    SqsQueues,
 }
 
 impl Feature {
@@ -205,6 +207,7 @@ impl Feature {
             | Self::DeletedNames
             | Self::NewerKafkaSettings
             | Self::ClientCertificates
+            | Self::SqsQueues
             | Self::ReservedSelectors => 10,
         }
     }

@@ -35,6 +35,7 @@ pub mod repair;
 pub mod retention;
 pub mod rules;
 pub mod search;
+pub mod sqs;
 pub mod tail;
 pub mod tenancy;
 pub mod validation;

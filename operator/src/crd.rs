@@ -138,6 +138,9 @@ pub struct TopicSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "any_object_schema")]
     pub schema: Option<formats::Schema>,
+    /// Serves the topic as an Amazon SQS queue; {} has the defaults. Requires the valueFormat Text or Json. A FIFO queue's name ends in .fifo.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sqs: Option<Sqs>,
     /// Maximum size of a record in bytes, for example 512Ki. Defaults to 1Mi, and can be at most 10Mi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "byte_size_schema")]
@@ -208,6 +211,29 @@ impl Topic {
             .or(self.metadata.name.as_deref())
             .unwrap_or_default()
     }
+}
+
+/// The attributes of an SQS queue. Its visibility timeout and redrive policy belong to the group with the topic's name.
+#[derive(JsonSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Sqs {
+    /// The delay of the messages that SQS clients send, in seconds.
+    #[serde(default)]
+    #[schemars(range(max = 900))]
+    pub delay_seconds: u32,
+    /// How long a receive waits by default, in seconds.
+    #[serde(default)]
+    #[schemars(range(max = 20))]
+    pub receive_wait_seconds: u32,
+    /// Whether a FIFO queue recognizes duplicates by their body, if they have no deduplication id.
+    #[serde(default)]
+    pub content_based_deduplication: bool,
+    /// Whether a FIFO queue recognizes duplicates only within a message group.
+    #[serde(default)]
+    pub deduplication_per_group: bool,
+    /// The queue's tags.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub tags: BTreeMap<String, String>,
 }
 
 /// How long records are kept; the first limit that is reached applies.

@@ -19,6 +19,7 @@ use crate::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, LARGE_BATCH_BYTES_MAX};
 use bytes::{Bytes, BytesMut};
 use codecs::{compressed, decompressed};
 use headers::Headers;
+pub use headers::header_bytes;
 pub use logged::LoggedBatch;
 use serde_json::value::RawValue;
 use std::borrow::Cow;

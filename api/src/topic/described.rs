@@ -6,6 +6,7 @@
 use super::{Compression, Partitioner, StoredConfig};
 use crate::ids::GroupId;
 use crate::wire::formats::{KeyFormat, Schema, Validation, ValueFormat};
+use crate::wire::sqs::SqsQueue;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -20,6 +21,7 @@ const VALUE_FORMAT_ENTRY: &str = "pubsub.value.format";
 const KEY_FORMAT_ENTRY: &str = "pubsub.key.format";
 const VALIDATION_ENTRY: &str = "pubsub.validation";
 const SCHEMA_ENTRY: &str = "pubsub.schema";
+const SQS_ENTRY: &str = "pubsub.sqs";
 
 /// Settings of one topic. [`StoredConfig`] documents the fields and methods that both types have.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +81,10 @@ impl TopicConfig {
     pub fn schema(&self) -> Option<Schema> {
         self.reserved::<serde_json::Value>(SCHEMA_ENTRY)
             .map(Schema::from)
+    }
+
+    pub fn sqs(&self) -> Option<Box<SqsQueue>> {
+        serde_json::from_str(self.kafka_settings.get(SQS_ENTRY)?).ok()
     }
 
     fn reserved<T: FromStr>(&self, entry: &str) -> Option<T> {
@@ -153,6 +159,9 @@ impl From<StoredConfig> for TopicConfig {
         if let Some(schema) = &config.schema {
             reserve(SCHEMA_ENTRY, false, schema.as_str());
         }
+        if let Some(queue) = &config.sqs {
+            reserve(SQS_ENTRY, false, &queue.to_json());
+        }
         described
     }
 }
@@ -170,6 +179,7 @@ impl From<TopicConfig> for StoredConfig {
             key_format: config.key_format(),
             validation: config.validation(),
             schema: config.schema(),
+            sqs: config.sqs(),
             replication_factor: config.replication_factor,
             min_isr: config.min_isr,
             retention_ms: config.retention_ms,

@@ -197,6 +197,38 @@ spec:
                 description: The JSON Schema of the values, of at most 32 KiB. Requires the valueFormat Json, and has an effect only with validation.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              sqs:
+                description: Serves the topic as an Amazon SQS queue; {} has the defaults. Requires the valueFormat Text or Json. A FIFO queue's name ends in .fifo.
+                nullable: true
+                properties:
+                  contentBasedDeduplication:
+                    default: false
+                    description: Whether a FIFO queue recognizes duplicates by their body, if they have no deduplication id.
+                    type: boolean
+                  deduplicationPerGroup:
+                    default: false
+                    description: Whether a FIFO queue recognizes duplicates only within a message group.
+                    type: boolean
+                  delaySeconds:
+                    default: 0
+                    description: The delay of the messages that SQS clients send, in seconds.
+                    format: uint32
+                    maximum: 900.0
+                    minimum: 0.0
+                    type: integer
+                  receiveWaitSeconds:
+                    default: 0
+                    description: How long a receive waits by default, in seconds.
+                    format: uint32
+                    maximum: 20.0
+                    minimum: 0.0
+                    type: integer
+                  tags:
+                    additionalProperties:
+                      type: string
+                    description: The queue's tags.
+                    type: object
+                type: object
               topicName:
                 description: Name of the topic on the brokers. Defaults to the name of this object. In a tenant it gets the tenant's prefix, and status.topicName shows the full name. Immutable.
                 maxLength: 200

@@ -1,4 +1,4 @@
-//! The retention groups, key index, formats, validation, partitioner, deduplication window and Kafka settings, for
+//! The retention groups, key index, formats, validation, SQS queue, partitioner, deduplication window and Kafka settings, for
 //! `pubsub topic create` and `alter`.
 
 use super::Limit;
@@ -10,6 +10,7 @@ use pubsub_core::control::image::TopicConfig;
 use pubsub_core::ids::{GroupId, InvalidName};
 use pubsub_core::wire::admin::{Partitioner, TopicPatch};
 use pubsub_core::wire::formats::{KeyFormat, Schema, Validation, ValueFormat};
+use pubsub_core::wire::sqs::SqsQueue;
 
 /// `-o json` has the whole schema.
 const SCHEMA_CHARS_SHOWN: usize = 80;
@@ -44,6 +45,13 @@ pub(super) struct OptionArgs {
     /// Remove the schema
     #[arg(long, conflicts_with = "schema")]
     no_schema: bool,
+    /// Serve the topic as an SQS queue, optionally with attributes such as --sqs='{"delay_seconds": 5}'. Requires the value format
+    /// text or json
+    #[arg(long, value_name = "JSON", num_args = 0..=1, require_equals = true, default_missing_value = "{}", value_parser = sqs)]
+    sqs: Option<Box<SqsQueue>>,
+    /// Stop serving the topic as an SQS queue
+    #[arg(long, conflicts_with = "sqs")]
+    no_sqs: bool,
     /// How a record's key selects its partition; murmur2 agrees with Kafka's Java client. New topics default to crc32c
     #[arg(long, value_name = "crc32c|murmur2", value_parser = partitioner)]
     partitioner: Option<Partitioner>,
@@ -66,6 +74,7 @@ impl OptionArgs {
         options.key_format = self.key_format;
         options.validation = self.validation;
         options.schema = (self.no_schema || self.schema.is_some()).then(|| self.schema.clone());
+        options.sqs = (self.no_sqs || self.sqs.is_some()).then(|| self.sqs.clone());
         if self.no_retention_groups || !self.retention_group.is_empty() {
             options.retention_groups = Some(self.retention_group.iter().cloned().collect());
         }
@@ -89,6 +98,10 @@ fn group_name(text: &str) -> Result<GroupId, InvalidName> {
 fn schema(file: &str) -> Result<Schema, String> {
     let text = read_text(file.as_ref()).map_err(|error| format!("can't read the file: {error}"))?;
     serde_json::from_str(&text).map_err(|error| format!("the file is not JSON: {error}"))
+}
+
+fn sqs(text: &str) -> Result<Box<SqsQueue>, serde_json::Error> {
+    serde_json::from_str(text)
 }
 
 fn partitioner(text: &str) -> Result<Partitioner, String> {
@@ -137,6 +150,9 @@ pub(super) fn describe(config: &TopicConfig) -> String {
                 shortened(it.as_str(), SCHEMA_CHARS_SHOWN)
             )
         }),
+        config
+            .sqs()
+            .map(|it| format!("SQS queue        {}\n", escaped(&it.to_json()))),
     ];
     groups
         .chain(index)

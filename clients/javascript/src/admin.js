@@ -26,6 +26,7 @@ import { itemsOf, listed, readDeadLetters, readDelayed, readJobDetail, readJobs,
  * @property {FormatOptions['keyFormat'] | null} [key_format] How readers get keys.
  * @property {"off" | "report" | "enforce" | null} [validation] What happens to a value that does not match the format or the schema.
  * @property {object | null} [schema] The JSON Schema of the values.
+ * @property {object | null} [sqs] Makes the topic an Amazon SQS queue with these attributes.
  * @property {"crc32c" | "murmur2"} [partitioner]
  * @property {Record<string, string | null>} [kafka_settings]
  * @property {unknown} [owner]
@@ -96,7 +97,7 @@ const GROUP_SETTINGS = [
 const SETTINGS = [
   ...['partitions', 'replication_factor', 'min_isr', 'retention_ms', 'retention_bytes', 'compact', 'max_record_bytes'],
   ...['dedup_window_ms', 'compression', 'unclean_election', 'partitioner', 'kafka_settings', 'owner', 'retention_groups', 'index_keys'],
-  ...['value_format', 'key_format', 'validation', 'schema'],
+  ...['value_format', 'key_format', 'validation', 'schema', 'sqs'],
 ];
 /** A broker is to give up so much earlier than this client: it can say whether anything was done. */
 const ANSWER_SLACK_MS = 1_000;

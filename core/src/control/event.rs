@@ -283,6 +283,7 @@ pub(super) fn changed_settings(old: &StoredConfig, new: &StoredConfig) -> Vec<St
         ("key_format", old.key_format != new.key_format),
         ("validation", old.validation != new.validation),
         ("schema", old.schema != new.schema),
+        ("sqs", old.sqs != new.sqs),
         (
             "max_record_bytes",
             old.max_record_bytes != new.max_record_bytes,

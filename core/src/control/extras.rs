@@ -1,7 +1,7 @@
 //! Additional options of a topic change, which brokers send to the controller together with the
 //! [`TopicPatch`].
 //!
-//! The options cover requests that only Kafka clients can make. They also include three topic
+//! The options cover requests that only Kafka and SQS clients can make. They also include three topic
 //! settings, because brokers of release 0.3.0 expect those settings here. Add any new setting to
 //! the patch, not here.
 
@@ -15,6 +15,7 @@ use crate::ids::{BrokerId, TopicId, TopicName};
 use crate::limits::DEDUP_WINDOW_MS_MAX;
 use crate::peer::{Change, TopicChange};
 use crate::wire::admin::{Partitioner, TopicCreation, TopicPatch};
+use crate::wire::sqs::SqsQueue;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -40,6 +41,9 @@ pub struct Extras {
     pub replicas: Vec<Vec<BrokerId>>,
     /// Delete the topic only if it has this id.
     pub only_id: Option<TopicId>,
+    /// Alter the topic only if this is its id and its setting `sqs`. Requires `Feature::SqsQueues`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub only_queue: Option<(TopicId, Box<SqsQueue>)>,
 }
 
 /// Deserializes a field so that `null` becomes `Some(None)`. A missing field stays `None`, so the
@@ -144,7 +148,7 @@ impl Change {
         }
     }
 
-    /// Attaches the additional options of a Kafka request to a topic change. Panics if the change
+    /// Attaches the additional options of a Kafka or SQS request to a topic change. Panics if the change
     /// already has additional options.
     #[must_use]
     pub fn with(mut self, added: Extras) -> Self {

@@ -612,6 +612,7 @@ mod tests {
             "_format",
             "validation",
             "schema",
+            "sqs",
             "kafka_settings",
             "owner",
             "sealed",

@@ -49,6 +49,7 @@ pub(super) fn settled(
         key_format: settings.key_format.unwrap_or(before.key_format),
         validation: settings.validation.unwrap_or(before.validation),
         schema: settings.schema.clone().unwrap_or(before.schema),
+        sqs: settings.sqs.clone().unwrap_or(before.sqs),
         partitioner: before.partitioner,
         dedup_window_ms: before.dedup_window_ms,
         kafka_settings: before.kafka_settings,

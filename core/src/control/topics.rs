@@ -78,6 +78,7 @@ pub(super) fn create(
 
     check_config(image, config)?;
     check_partitions(count)?;
+    check_sqs(image, name, config, count)?;
     check_partition_quota(image, name.as_str(), count)?;
     check_replication_factor(image, name.as_str(), config.replication_factor)?;
     if image.topics.contains_key(&id) || image.tombstones.contains_key(&id) {
@@ -244,7 +245,19 @@ pub(super) fn alter(
         check_claim(entry, claimed.as_ref(), owner_uid, take_ownership)?;
     }
 
+    if let Some((id, queue)) = &extras.only_queue
+        && (*id, Some(queue)) != (topic, entry.config.sqs.as_ref())
+    {
+        return Err(conflict(crate::sqs::CHANGED_MEANWHILE.to_owned()));
+    }
+
     let wanted = extras.apply(image, change, settled(change, Some(&entry.config), 0))?;
+    let present = u32::try_from(entry.partitions.len()).expect("partitions are bounded");
+    check_sqs(image, name, &wanted, change.partitions.unwrap_or(present))?;
+    if let Some(fault) = crate::sqs::change_fault(name, &entry.config, &wanted) {
+        return Err(invalid(fault));
+    }
+
     let mut ops = Vec::new();
     if wanted != entry.config {
         check_config(image, &wanted)?;
@@ -266,7 +279,6 @@ pub(super) fn alter(
 
     if let Some(count) = change.partitions {
         check_partitions(count)?;
-        let present = u32::try_from(entry.partitions.len()).expect("partitions are bounded");
         if count < present {
             return Err(invalid(format!(
                 "{name} has {present} partitions and cannot be reduced to {count}"
@@ -544,6 +556,19 @@ fn check_key_index(image: &Image, config: &StoredConfig) -> Result<(), Refusal> 
         ));
     }
     check_level(image, Feature::KeyHistoryIndex, "index_keys")
+}
+
+fn check_sqs(
+    image: &Image,
+    name: &TopicName,
+    config: &StoredConfig,
+    partitions: u32,
+) -> Result<(), Refusal> {
+    match crate::sqs::fault(name, config, partitions) {
+        Some(fault) => Err(invalid(fault)),
+        None if config.sqs.is_some() => check_level(image, Feature::SqsQueues, "sqs"),
+        None => Ok(()),
+    }
 }
 
 fn check_values(image: &Image, config: &StoredConfig) -> Result<(), Refusal> {

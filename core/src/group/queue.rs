@@ -24,7 +24,7 @@ mod verdicts;
 use super::work::OpenRecords;
 use crate::Mono;
 use crate::ids::Offset;
-use crate::limits::WORK_OPEN_MAX;
+use crate::limits::{WORK_IN_FLIGHT_MAX, WORK_OPEN_MAX};
 use backlog::{Backlog, Key};
 pub(super) use changes::Changes;
 pub(super) use deliver::{Handed, Terms};
@@ -154,6 +154,8 @@ pub(super) struct Queue {
     /// Whether the coordinator has the memory for more than `WORK_OPEN_MAX` open jobs and
     /// `WORK_HELD_MAX` undelivered records.
     pub(super) may_grow: bool,
+    /// The setting `max_in_flight`.
+    pub(super) max_in_flight: u32,
     errors: Errors,
     /// The offsets of the jobs whose latest error message has not been written to the coordinator's
     /// log yet.
@@ -297,7 +299,8 @@ impl Queue {
         let jobs = self.open.bytes() + self.times.bytes() + self.errors.bytes();
         let keys = self.backlog.bytes() + self.ready.bytes() + self.open_keys.bytes();
         let copies = self.copies.len() * size_of::<(Offset, Offset, Wait)>();
-        jobs + keys + copies + self.done.bytes()
+        let out = self.out.len() * size_of::<Offset>();
+        jobs + keys + copies + out + self.done.bytes()
     }
 
     /// Returns the number of jobs in each state, and the counts of redelivered, dead-lettered,
@@ -325,7 +328,17 @@ impl Queue {
 
     /// Returns whether so many jobs are in flight or being dead-lettered that none is delivered.
     pub(super) fn is_busy(&self) -> bool {
-        self.out.len() + self.dying_count >= WORK_OPEN_MAX
+        self.out.len() + self.dying_count >= self.busy_at()
+    }
+
+    /// Returns how many jobs may be in flight or being dead-lettered.
+    pub(super) fn busy_at(&self) -> usize {
+        let requested = self.max_in_flight.min(WORK_IN_FLIGHT_MAX) as usize;
+        if self.may_grow && self.dying_count < WORK_OPEN_MAX {
+            requested.max(WORK_OPEN_MAX)
+        } else {
+            WORK_OPEN_MAX
+        }
     }
 
     /// Returns whether the queue opens no more jobs.

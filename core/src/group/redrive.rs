@@ -18,7 +18,7 @@ use crate::ids::{GroupId, Offset, TopicId, TopicName};
 use crate::limits::{REDRIVE_BATCH_BYTES, REDRIVE_JOBS_REMEMBERED, REDRIVE_RANGES_MAX};
 pub use copies::with_backup_marks;
 pub use discard::{Discards, Excluded, Exclusion};
-pub use letter::Letter;
+pub use letter::{ADDED_HEADERS, Letter};
 pub use pubsub_api::backup::{Marks, Span};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -297,6 +297,16 @@ pub fn cancel_jobs(
     })
 }
 
+/// Finishes all jobs before `ends`, which has one offset for each partition.
+pub fn skip_jobs(group: GroupId, topic: TopicId, ends: Vec<Offset>) -> Request<()> {
+    let request = GroupRequest::Jobs {
+        group,
+        topic,
+        operation: JobOperation::SkipBefore(ends),
+    };
+    Request::new(request, done)
+}
+
 /// Returns the offsets of the dead letters that have already been redriven, by partition of the
 /// dead-letter topic. `log_starts` has the log start of each partition. The coordinator first
 /// discards its entries below those log starts.

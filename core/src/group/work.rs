@@ -87,6 +87,10 @@ pub struct Verdicts {
     /// Acknowledged jobs.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub done: Vec<Receipt>,
+    /// Like `done`, but also valid after the job was redelivered, or has used up its attempts.
+    /// Requires `Feature::SqsQueues`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub delete: Vec<Receipt>,
     /// Failed jobs to redeliver later.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub retry: Vec<Receipt>,
@@ -130,6 +134,7 @@ impl Verdicts {
     pub fn count(&self) -> usize {
         [
             &self.done,
+            &self.delete,
             &self.retry,
             &self.dead,
             &self.renew,

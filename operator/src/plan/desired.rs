@@ -10,6 +10,7 @@ use pubsub_core::limits::{DEDUP_WINDOW_MS_MAX, LARGE_RECORD_BYTES_MAX, min_isr_d
 use pubsub_core::record::Compression;
 use pubsub_core::wire::admin::{Partitioner, TopicCreation, TopicDescription, TopicPatch};
 use pubsub_core::wire::formats::{KeyFormat, Schema, Validation, ValueFormat};
+use pubsub_core::wire::sqs::SqsQueue;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -54,6 +55,8 @@ pub struct Desired {
     pub validation: Validation,
     /// The JSON Schema of the values.
     pub schema: Option<Schema>,
+    /// Set if the topic is an SQS queue.
+    pub sqs: Option<Box<SqsQueue>>,
     /// Whether a replica that is not in sync, and may therefore lack committed records, can become
     /// leader.
     pub unclean_election: bool,
@@ -147,6 +150,16 @@ fn retention_groups(names: &[String], prefix: &str) -> Result<BTreeSet<GroupId>,
     names.iter().map(group).collect()
 }
 
+fn sqs(declared: &crd::Sqs) -> Box<SqsQueue> {
+    let mut queue = SqsQueue::default();
+    queue.delay_seconds = declared.delay_seconds;
+    queue.receive_wait_seconds = declared.receive_wait_seconds;
+    queue.content_based_deduplication = declared.content_based_deduplication;
+    queue.deduplication_per_group = declared.deduplication_per_group;
+    queue.tags.clone_from(&declared.tags);
+    queue.into()
+}
+
 impl Desired {
     /// Converts a spec to the brokers' topic settings. `prefix` is that of the object's tenant.
     ///
@@ -221,6 +234,7 @@ impl Desired {
                 Some(crd::Validation::Enforce) => Validation::Enforce,
             },
             schema: spec.schema.clone(),
+            sqs: spec.sqs.as_ref().map(sqs),
             partitioner: spec.partitioner.map(|partitioner| match partitioner {
                 crd::Partitioner::Crc32c => Partitioner::Crc32c,
                 crd::Partitioner::Murmur2 => Partitioner::Murmur2,
@@ -264,6 +278,7 @@ impl Desired {
             .with_key_format(Some(self.key_format).filter(|it| !it.is_default()))
             .with_validation(Some(self.validation).filter(|it| !it.is_default()))
             .with_schema(self.schema.clone().map(Some))
+            .with_sqs(self.sqs.clone().map(Some))
             .with_partitioner(self.partitioner)
             .with_dedup_window_ms(self.dedup_window_ms.map(Some))
             .with_kafka_settings(self.kafka_patch(|_| true))
@@ -375,6 +390,11 @@ impl Desired {
             self.schema.as_ref().map(summary),
         );
         compare(
+            "sqs",
+            config.sqs().map(|queue| queue.to_json()),
+            self.sqs.as_ref().map(|queue| queue.to_json()),
+        );
+        compare(
             "cleanupPolicy",
             Some(policy(config.compact)),
             Some(policy(self.compact)),
@@ -450,6 +470,7 @@ impl Desired {
             .with_key_format(differs("keyFormat").then_some(self.key_format))
             .with_validation(differs("validation").then_some(self.validation))
             .with_schema(differs("schema").then(|| self.schema.clone()))
+            .with_sqs(differs("sqs").then(|| self.sqs.clone()))
             .with_partitioner(self.partitioner)
             .with_dedup_window_ms(sends_window.then_some(self.dedup_window_ms))
             .with_kafka_settings(self.kafka_patch(differs))

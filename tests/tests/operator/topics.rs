@@ -363,6 +363,33 @@ async fn a_schema_is_set_changed_and_removed_with_the_spec() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a control plane: make operator"]
+async fn a_spec_makes_its_topic_an_sqs_queue_and_an_ordinary_topic_again() {
+    let space = space("sqs").await;
+    let cluster = CLUSTER.get().await;
+    let _operator = Operator::of(&space, "operator-0", &cluster, &[]);
+    let topic = unique("jobs");
+
+    for (declared, stored) in [
+        (json!({}), json!({})),
+        (
+            json!({"delaySeconds": 5, "tags": {"team": "shop"}}),
+            json!({"delay_seconds": 5, "tags": {"team": "shop"}}),
+        ),
+        (Value::Null, Value::Null),
+    ] {
+        let mut spec = json!({"topicName": topic, "valueFormat": "Text"});
+        if !declared.is_null() {
+            spec["sqs"] = declared;
+        }
+        space.apply("t", &spec).await.unwrap();
+        space.ready("t").await;
+        let described = described(&cluster, &topic).await.unwrap();
+        assert_eq!(described["config"]["sqs"], stored);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a control plane: make operator"]
 async fn what_others_change_or_delete_comes_back_with_an_event() {
     let space = space("drift").await;
     let cluster = CLUSTER.get().await;

@@ -149,13 +149,13 @@ impl Reader {
         }
         for name in order {
             if let Some(value) = by_name.get_mut(name).and_then(VecDeque::pop_front) {
-                all.push(name, bytes(value).as_deref());
+                all.push(name, header_bytes(value).as_deref());
             }
         }
         for (name, values) in by_name {
             values
                 .into_iter()
-                .for_each(|value| all.push(&name, bytes(value).as_deref()));
+                .for_each(|value| all.push(&name, header_bytes(value).as_deref()));
         }
         all
     }
@@ -171,7 +171,8 @@ impl Reader {
 
 /// Converts a JSON value to a header value. Strings lose their quotes, `null` becomes a null value,
 /// base64 wrappers are decoded, and other values become JSON text.
-fn bytes(value: Value) -> Option<Vec<u8>> {
+#[doc(hidden)]
+pub fn header_bytes(value: Value) -> Option<Vec<u8>> {
     match value {
         Value::Null => None,
         Value::String(text) => Some(text.into_bytes()),

@@ -5,6 +5,7 @@ use crate::ids::{BrokerId, GroupId};
 use crate::record::Compression;
 use crate::topic::TopicConfig;
 use crate::wire::formats::{KeyFormat, Schema, Validation, ValueFormat};
+use crate::wire::sqs::SqsQueue;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -89,6 +90,10 @@ pub struct TopicPatch {
     #[serde(default, with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<serde_json::Value>))]
     pub schema: Option<Option<Schema>>,
+    /// Serve the topic as an SQS queue, with these attributes; `null` ends that. Requires the format `text` or `json`.
+    #[serde(default, with = "present", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<SqsQueue>))]
+    pub sqs: Option<Option<Box<SqsQueue>>>,
     /// Reject records larger than this; `null` for the global limit.
     #[serde(default, with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>))]
@@ -139,6 +144,7 @@ impl TopicPatch {
             key_format: Some(config.key_format()).filter(|it| !it.is_default()),
             validation: Some(config.validation()).filter(|it| !it.is_default()),
             schema: config.schema().map(Some),
+            sqs: config.sqs().map(Some),
             max_record_bytes: config.max_record_bytes.map(Some),
             compression: config.compression.map(Some),
             unclean_election: config.unclean_election.then_some(true),
@@ -170,6 +176,7 @@ impl TopicPatch {
         with_key_format(key_format: Option<KeyFormat>);
         with_validation(validation: Option<Validation>);
         with_schema(schema: Option<Option<Schema>>);
+        with_sqs(sqs: Option<Option<Box<SqsQueue>>>);
         with_max_record_bytes(max_record_bytes: Option<Option<u64>>);
         with_compression(compression: Option<Option<Compression>>);
         with_unclean_election(unclean_election: Option<bool>);
@@ -234,6 +241,10 @@ pub struct TopicCreation {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<serde_json::Value>))]
     pub schema: Option<Schema>,
+    /// Serve the topic as an SQS queue, with these attributes. Requires the format `text` or `json`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<SqsQueue>))]
+    pub sqs: Option<Box<SqsQueue>>,
     /// Reject records larger than this. The default and maximum is the global limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_record_bytes: Option<u64>,
@@ -284,6 +295,7 @@ impl TopicCreation {
             key_format: settings.key_format,
             validation: settings.validation,
             schema: settings.schema.flatten(),
+            sqs: settings.sqs.flatten(),
             max_record_bytes: settings.max_record_bytes.flatten(),
             compression: settings.compression.flatten(),
             unclean_election: settings.unclean_election,
@@ -310,6 +322,7 @@ impl TopicCreation {
             key_format: self.key_format,
             validation: self.validation,
             schema: self.schema.clone().map(Some),
+            sqs: self.sqs.clone().map(Some),
             max_record_bytes: self.max_record_bytes.map(Some),
             compression: self.compression.map(Some),
             unclean_election: self.unclean_election,
@@ -334,6 +347,7 @@ impl TopicCreation {
         with_key_format(key_format: Option<KeyFormat>);
         with_validation(validation: Option<Validation>);
         with_schema(schema: Option<Schema>);
+        with_sqs(sqs: Option<Box<SqsQueue>>);
         with_max_record_bytes(max_record_bytes: Option<u64>);
         with_compression(compression: Option<Compression>);
         with_unclean_election(unclean_election: Option<bool>);

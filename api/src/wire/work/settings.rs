@@ -63,7 +63,7 @@ pub struct WorkSettings {
     /// While true, no records are delivered. Records in flight can still be acknowledged. Default false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<bool>,
-    /// The most records that may be in flight, over all workers and partitions; default 0, which means no limit.
+    /// The most records that may be in flight, over all workers and partitions; default 0, which means 10000 per partition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_in_flight: Option<u32>,
     /// The delay after the first failed attempt, 0 to 86400000 ms; default 1000.

@@ -32,6 +32,7 @@ class TopicOptions(TypedDict, total=False):
     key_format: KeyFormat | None
     validation: Literal["off", "report", "enforce"] | None
     schema: Mapping[str, Any] | None
+    sqs: Mapping[str, Any] | None
     partitioner: Literal["crc32c", "murmur2"] | None
     kafka_settings: Mapping[str, str | None]
     owner: Any

@@ -44,9 +44,11 @@ impl TopicEntry {
             .iter()
             .map(|(name, value)| name.len() + value.len() + 6);
         let schema = self.config.schema.as_ref();
+        let sqs = self.config.sqs.as_ref();
         150 + self.name.as_str().len()
             + owner
             + schema.map_or(0, |schema| schema.as_str().len())
+            + sqs.map_or(0, |queue| queue.to_json().len())
             + self.mirroring.bytes()
             + settings.sum::<usize>()
             + 110 * self.partitions.len()

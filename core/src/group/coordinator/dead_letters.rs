@@ -28,6 +28,11 @@ impl Groups {
         let Some(destination) = self.work.destination(id) else {
             return Some(PendingLetters::default());
         };
+
+        // Only the coordinator of that queue knows which dead letters its consumers have deleted.
+        if self.work.entry(destination)?.config.sqs.is_some() {
+            return None;
+        }
         let tallies = self.tallies.get(&destination)?;
 
         let ledger = LedgerId {

@@ -475,6 +475,10 @@ impl Groups {
         id: &QueueId,
         operation: JobOperation,
     ) -> Result<GroupReply, GroupError> {
+        // An SQS queue exists with its topic, even before its group does.
+        if operation.is_write() && self.sqs_defaults(id).is_some() {
+            self.apply_defaults_to(id)?;
+        }
         if !self.exists(&id.group) {
             return Err(GroupError::NotFound);
         }
@@ -509,6 +513,15 @@ impl Groups {
                     &mut self.next,
                 )?;
                 Ok(GroupReply::Cancelled { outcome })
+            }
+            JobOperation::SkipBefore(ends) => {
+                let consumers = self.consumer_activity(&id.group, id.topic);
+                if self.work.is_consumer_group(id, consumers, &self.positions) {
+                    return Err(GroupError::Polls);
+                }
+                self.work
+                    .skip_jobs(now, id, &ends, &mut self.positions, &mut self.next);
+                Ok(GroupReply::Done)
             }
         }
     }

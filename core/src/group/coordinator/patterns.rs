@@ -16,6 +16,7 @@ use crate::group::{GroupError, GroupReply, Reader};
 use crate::ids::{GroupId, TopicId, TopicName};
 use crate::limits::TOPIC_NAME_BYTES_MAX;
 use crate::selector::Selector;
+use crate::sqs;
 use std::collections::BTreeSet;
 
 /// The names of the topics that receive a group's dead letters.
@@ -230,37 +231,43 @@ impl Groups {
 
     /// Gives a queue its group's default settings, before a request that names only its topic.
     pub(super) fn apply_defaults_to(&mut self, id: &QueueId) -> Result<(), GroupError> {
-        if self.selectors.is_empty() || self.work.is_configured(id) {
+        if self.work.is_configured(id) {
             return Ok(());
         }
         let defaults = self.selectors.defaults_of(&id.group);
-        if defaults.is_empty() || self.deleted.contains(&id.topic) {
+        let is_sqs = self.sqs_defaults(id).is_some();
+        if (defaults.is_empty() && !is_sqs) || self.deleted.contains(&id.topic) {
             return Ok(());
         }
 
         let entry = self.work.entry(id.topic).ok_or(GroupError::Unavailable)?;
         let name = entry.name.clone();
         let mut selectors = defaults.iter().map(|(selector, _)| selector);
-        if selectors.any(|selector| selector.rank(name.as_str()).is_some()) {
+        if is_sqs || selectors.any(|selector| selector.rank(name.as_str()).is_some()) {
             let destinations = self.destinations(&id.group, std::iter::empty());
             self.apply_defaults(id, &name, &destinations);
         }
         Ok(())
     }
 
-    /// Gives a queue that has no settings the defaults of all selectors that match its topic. The
-    /// queue starts at the topic's beginning (W6).
+    pub(super) fn sqs_defaults(&self, id: &QueueId) -> Option<SettingsChange> {
+        let topic = self.work.entry(id.topic)?;
+        (sqs::group_of(topic)? == id.group).then(|| sqs::queue_defaults(&topic.name))
+    }
+
+    /// Gives a queue that has no settings those of SQS if it is an SQS queue, and then the defaults
+    /// of all selectors that match its topic. The queue starts at the topic's beginning (W6).
     fn apply_defaults(&mut self, id: &QueueId, name: &TopicName, destinations: &Destinations) {
         if self.work.is_configured(id) {
             return;
         }
 
         let all = self.selectors.defaults_of(&id.group).into_iter();
-        let combined = all
+        let selected = all
             .filter(|(selector, _)| selects(selector, name, destinations))
-            .map(|(_, defaults)| defaults.clone())
-            .reduce(SettingsChange::then);
-        if let Some(defaults) = combined {
+            .map(|(_, defaults)| defaults.clone());
+        let all = self.sqs_defaults(id).into_iter().chain(selected);
+        if let Some(defaults) = all.reduce(SettingsChange::then) {
             self.work.change_settings(id, defaults, &mut self.next);
         }
     }

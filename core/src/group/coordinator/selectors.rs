@@ -50,10 +50,6 @@ impl Stored {
 }
 
 impl Selectors {
-    pub(super) fn is_empty(&self) -> bool {
-        self.by_reader.is_empty()
-    }
-
     pub(super) fn replay(&mut self, reader: Reader, selector: Selector, stored: Option<Stored>) {
         self.weight += stored.as_ref().map_or(0, Stored::weight);
 

@@ -234,6 +234,7 @@ impl Work {
         // cancelled job that times out unblocks its key.
         for (partition, queue) in &mut topic.queues {
             queue.may_grow = may_grow;
+            queue.max_in_flight = topic.settings.max_in_flight;
             if !is_read_only && queue.pass_time(now, &topic.settings) {
                 self.changed.insert((id.clone(), *partition));
             }
@@ -287,9 +288,9 @@ impl Work {
     pub(super) fn peeked(&mut self, peek: &Peek, found: Option<&Found>) {
         let id = QueueId::new(&peek.group, peek.place.topic);
         let is_dead_letter_topic = !peek.dead_letters_of.is_empty()
-            || self
-                .entry(id.topic)
-                .is_some_and(|entry| entry.name.as_str().ends_with(DEAD_LETTERS));
+            || self.entry(id.topic).is_some_and(|entry| {
+                entry.name.as_str().ends_with(DEAD_LETTERS) || entry.config.sqs.is_some()
+            });
         let Some(topic) = self.topics.get_mut(&id) else {
             return;
         };
@@ -703,6 +704,7 @@ fn by_receipt(verdicts: &Verdicts) -> impl Iterator<Item = (Receipt, Handling<'_
 
     let all = [
         (&verdicts.done, Handling::Done),
+        (&verdicts.delete, Handling::Delete),
         (&verdicts.retry, retry),
         (&verdicts.dead, Handling::Dead { reason }),
         (&verdicts.renew, renew),

@@ -57,7 +57,7 @@ impl History {
 
 impl Queue {
     /// Starts the history of a queue that finishes a job before its first scan.
-    pub(super) fn begin_history(&mut self) {
+    pub(in crate::group) fn begin_history(&mut self) {
         if !self.is_logged() && self.history.is_none() {
             self.history = Some(History {
                 start: self.floor,

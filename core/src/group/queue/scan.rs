@@ -310,6 +310,14 @@ impl Queue {
                 .map(|(from, end)| (*end).min(start).saturating_sub(*from));
             self.counted.expired += (start - self.floor).saturating_sub(finished.sum());
         }
+        self.finish_before(start);
+        if let Some(history) = &mut self.history {
+            history.forget_before(start);
+        }
+    }
+
+    /// Finishes all jobs before `start`, including those in flight.
+    pub(in crate::group) fn finish_before(&mut self, start: Offset) {
         let open: Vec<Offset> = self
             .open
             .range(..start)
@@ -327,8 +335,5 @@ impl Queue {
             self.open.first_in(..start).is_none(),
             "no job remains below the log start"
         );
-        if let Some(history) = &mut self.history {
-            history.forget_before(start);
-        }
     }
 }

@@ -26,6 +26,7 @@ pub(in crate::group) struct Dying {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::group) enum Handling<'a> {
     Done,
+    Delete,
     Retry {
         reason: &'a str,
         delay_ms: Option<u64>,
@@ -97,6 +98,10 @@ impl Queue {
                 .is_none_or(|first| (first..=self.deliveries).contains(&delivery));
         }
 
+        if handling == Handling::Delete {
+            return self.delete(offset, delivery, settings);
+        }
+
         let Some(open) = self
             .open
             .get(&offset)
@@ -126,7 +131,7 @@ impl Queue {
             // Any other report shows that the worker has stopped, which is all that a cancelled
             // job waits for.
             _ if open.is_cancelled => self.close(offset),
-            Handling::Done => self.close(offset),
+            Handling::Done | Handling::Delete => self.close(offset),
             // The job's record is no longer in the log, so no worker received this delivery. Do not
             // count the delivery as an attempt.
             Handling::Gone => self.lose(offset, attempt.saturating_sub(1)),
@@ -159,6 +164,25 @@ impl Queue {
                 self.refund_attempt(offset);
                 self.wait(offset, now + delay_ms, false);
             }
+        }
+        true
+    }
+
+    /// Finishes an open job with the receipt of any of its deliveries. Otherwise a job that takes
+    /// longer than its timeout would run forever in workers that never renew.
+    fn delete(&mut self, offset: Offset, delivery: u64, settings: &Settings) -> bool {
+        let first = self.first_delivery.unwrap_or_default();
+        let open = self.open.get_mut(&offset);
+        let Some(open) = open.filter(|open| (first..=open.delivery).contains(&delivery)) else {
+            return false;
+        };
+
+        // The next job with its key must not run beside the later delivery (W2).
+        if settings.ordered && open.state.is_out() && open.delivery != delivery {
+            open.is_cancelled = true;
+            self.changed.insert(offset);
+        } else {
+            self.close(offset);
         }
         true
     }

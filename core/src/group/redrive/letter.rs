@@ -18,7 +18,7 @@ use serde_json::{Map, Value};
 
 /// The headers that a broker adds to a dead letter or its copy. They do not count toward a topic's
 /// record size limit.
-const ADDED_HEADERS: [&str; 11] = [
+pub const ADDED_HEADERS: [&str; 11] = [
     GROUP_HEADER,
     TOPIC_HEADER,
     PARTITION_HEADER,

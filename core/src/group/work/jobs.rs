@@ -3,6 +3,7 @@
 
 pub use pubsub_api::work::{JobId, JobState};
 
+use crate::ids::Offset;
 use crate::wire::work::{JobStage, OpenJob};
 use serde::{Deserialize, Serialize};
 
@@ -28,13 +29,16 @@ pub enum JobOperation {
     /// their offsets are committed, or the group would skip records that are published later.
     /// Requires `Feature::ExtendedJobControl`.
     Cancel(Vec<JobId>),
+    /// Finishes all jobs before these committed offsets, one for each partition. Requires
+    /// `Feature::SqsQueues`.
+    SkipBefore(Vec<Offset>),
 }
 
 impl JobOperation {
     /// Returns whether the operation changes the queue.
     pub fn is_write(&self) -> bool {
         match self {
-            Self::Retry(_) | Self::Cancel(_) => true,
+            Self::Retry(_) | Self::Cancel(_) | Self::SkipBefore(_) => true,
             Self::List { .. } | Self::Find(_) => false,
         }
     }

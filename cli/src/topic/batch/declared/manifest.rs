@@ -4,10 +4,11 @@
 use pubsub_core::ids::GroupId;
 use pubsub_core::wire::admin::{self, TopicCreation};
 use pubsub_core::wire::formats;
+use pubsub_core::wire::sqs::SqsQueue;
 use pubsub_core::{amount, record};
 use serde::de::{Error, IgnoredAny};
 use serde::{Deserialize, Deserializer};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A Kubernetes `Topic` manifest.
 #[derive(Deserialize)]
@@ -47,6 +48,7 @@ struct Spec {
     key_format: Option<KeyFormat>,
     validation: Option<Validation>,
     schema: Option<formats::Schema>,
+    sqs: Option<Sqs>,
     partitioner: Option<Partitioner>,
     #[serde(deserialize_with = "duration")]
     dedup_window: Option<u64>,
@@ -66,6 +68,28 @@ struct Retention {
     #[serde(deserialize_with = "size")]
     bytes_per_partition: Option<u64>,
     groups: BTreeSet<GroupId>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+struct Sqs {
+    delay_seconds: u32,
+    receive_wait_seconds: u32,
+    content_based_deduplication: bool,
+    deduplication_per_group: bool,
+    tags: BTreeMap<String, String>,
+}
+
+impl Sqs {
+    fn into_setting(self) -> Box<SqsQueue> {
+        let mut queue = SqsQueue::default();
+        queue.delay_seconds = self.delay_seconds;
+        queue.receive_wait_seconds = self.receive_wait_seconds;
+        queue.content_based_deduplication = self.content_based_deduplication;
+        queue.deduplication_per_group = self.deduplication_per_group;
+        queue.tags = self.tags;
+        queue.into()
+    }
 }
 
 #[derive(Default, PartialEq, Eq, Deserialize)]
@@ -146,6 +170,7 @@ impl Manifest {
                 Compression::Zstd => Some(record::Compression::Zstd),
             })
             .with_unclean_election(spec.unclean_election.then_some(true))
+            .with_sqs(spec.sqs.map(Sqs::into_setting))
             .with_index_keys(spec.index_keys.then_some(true))
             .with_value_format(match spec.value_format {
                 None | Some(ValueFormat::Auto) => None,

@@ -154,6 +154,31 @@ impl Work {
         self.log_changes(now, positions, next);
         Ok(Some(counts))
     }
+
+    /// Finishes the jobs before `ends`, which has one offset for each partition.
+    pub(in crate::group::coordinator) fn skip_jobs(
+        &mut self,
+        now: Mono,
+        id: &QueueId,
+        ends: &[Offset],
+        positions: &mut Positions,
+        next: &mut Round,
+    ) {
+        let partitions = u32::try_from(ends.len()).unwrap_or(u32::MAX);
+        self.add_queues(id, partitions, positions);
+
+        let queues = &mut self.topics.entry(id.clone()).or_default().queues;
+        for (partition, end) in (0..).zip(ends) {
+            if let Some(queue) = queues.get_mut(&partition)
+                && queue.begins_before(*end)
+            {
+                queue.begin_history();
+                queue.finish_before(*end);
+                self.changed.insert((id.clone(), partition));
+            }
+        }
+        self.log_changes(now, positions, next);
+    }
 }
 
 /// Returns whether the queues can remember that the selected jobs are cancelled.

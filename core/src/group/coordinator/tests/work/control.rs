@@ -4,6 +4,7 @@ mod cancel;
 mod crashes;
 mod fairness;
 mod large;
+mod sqs;
 mod timing;
 
 use super::*;

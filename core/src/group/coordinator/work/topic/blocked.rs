@@ -46,8 +46,8 @@ impl Topic {
     fn stalled(&self, partition: u32, queue: &Queue, is_memory_full: bool) -> Option<Blocked> {
         let (cause, explanation) = if queue.is_busy() {
             let text = format!(
-                "it has {WORK_OPEN_MAX} open jobs that are in flight or being dead-lettered; \
-                 finish or cancel some"
+                "it has {} open jobs that are in flight or being dead-lettered; finish or cancel some",
+                queue.busy_at()
             );
             (BlockedBy::OpenJobs, text)
         } else if queue.is_full() {
