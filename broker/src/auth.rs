@@ -1,5 +1,5 @@
 //! Authenticates callers by static tokens, by tickets that are signed with the cluster secret, by
-//! the tokens of service accounts and OIDC users, and by client certificates.
+//! the tokens of service accounts and OIDC users, by client certificates, and by SQS access keys.
 //! [`pubsub_core::access::Rights`] decides what a caller may do.
 
 mod account;
@@ -10,6 +10,7 @@ mod jwt;
 pub(crate) mod oidc;
 mod principal;
 pub(crate) mod scram;
+pub(crate) mod sqs;
 
 pub(crate) use certificate::ClientCertificate;
 pub(crate) use denied::Denied;
@@ -66,6 +67,8 @@ pub struct AccessConfig {
     pub accounts: Option<AccountPolicy>,
     /// The OIDC issuers whose tokens are accepted.
     pub issuers: Issuers,
+    /// The secret from which the access keys of SQS clients are derived.
+    pub sqs_secret: Option<PeerSecret>,
 }
 
 /// The source address of a request, and whether its connection is encrypted.
@@ -152,6 +155,7 @@ struct Shared {
     rights: RwLock<HashMap<Identity, Found>>,
     /// A cache of the parsed service account keys from the cluster metadata.
     accounts: RwLock<Option<Arc<Accounts>>>,
+    access_keys: RwLock<Option<Arc<sqs::AccessKeys>>>,
     told: Cooldown,
 }
 
@@ -203,7 +207,7 @@ impl Access {
         is_admitted: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Self {
         let is_admitted = Box::new(is_admitted);
-        let (subjects, rights, accounts) = Default::default();
+        let (subjects, rights, accounts, access_keys) = Default::default();
         Self(Arc::new(Shared {
             config,
             secret,
@@ -212,6 +216,7 @@ impl Access {
             subjects,
             rights,
             accounts,
+            access_keys,
             told: Cooldown::for_log(),
         }))
     }
@@ -293,7 +298,7 @@ impl Access {
 
     /// Returns the OIDC issuers through which users can log in to the web console.
     pub(crate) fn login_providers(&self) -> Vec<LoginProvider> {
-        if self.mode() == Some(AccessMode::Off) {
+        if self.is_off() {
             vec![]
         } else {
             self.0.config.issuers.login_providers()
@@ -346,10 +351,7 @@ impl Access {
         let found = if token.starts_with(TICKET_PREFIX) {
             self.read_ticket(token)?
         } else if token.starts_with(TOKEN_PREFIX) {
-            let sha256 = Sha256::digest(token.as_bytes())
-                .iter()
-                .map(|byte| format!("{byte:02x}"))
-                .collect();
+            let sha256 = sqs::hexadecimal(&Sha256::digest(token.as_bytes()));
             // This `Credential` has no expiry time. A static token expires through the grant that
             // lists it.
             let found = Credential::lasting(Identity::Token(sha256));

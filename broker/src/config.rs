@@ -166,6 +166,16 @@ pub struct Args {
     /// A second secret that is accepted while the cluster secret is being rotated.
     #[arg(long, env = "PUBSUB_CLUSTER_SECRET_OTHER", hide_env_values = true)]
     cluster_secret_other: Option<String>,
+    /// Serve the Amazon SQS API on the HTTP port.
+    #[arg(long, env = "PUBSUB_SQS")]
+    sqs: bool,
+    /// Secret from which the credentials of SQS clients are derived, at least 16 bytes. Required with authentication. Use the same
+    /// value on every broker, and in standby clusters.
+    #[arg(long, env = "PUBSUB_SQS_SECRET", hide_env_values = true)]
+    sqs_secret: Option<String>,
+    /// A second secret whose credentials are accepted while the SQS secret is being rotated.
+    #[arg(long, env = "PUBSUB_SQS_SECRET_OTHER", hide_env_values = true)]
+    sqs_secret_other: Option<String>,
     /// Directory with `tls.crt` and `tls.key` in PEM format, for TLS connections from clients. The broker checks the files for
     /// changes every 10 s.
     #[arg(long, env = "PUBSUB_TLS_DIR")]
@@ -320,6 +330,8 @@ pub struct Config {
     pub metrics_partitions_max: usize,
     /// The cluster secret, which signs requests between brokers.
     pub secret: Option<PeerSecret>,
+    /// Whether the client listener serves the SQS API.
+    pub sqs: bool,
     /// The directory that holds the TLS certificate which the broker presents to clients.
     pub tls_dir: Option<PathBuf>,
     /// The file with the CAs of client certificates. With `None`, the broker asks for none.
@@ -348,32 +360,55 @@ pub struct Config {
     pub rules: Rules,
 }
 
+/// Reads the secret in the variable `name`, and the one that is also accepted during its rotation.
+fn rotating_secret(
+    name: &str,
+    secret: Option<&str>,
+    other: Option<&str>,
+) -> anyhow::Result<Option<PeerSecret>> {
+    let Some(secret) = secret.filter(|text| !text.is_empty()) else {
+        return Ok(None);
+    };
+    let secret = PeerSecret::new(secret).with_context(|| name.to_owned())?;
+    match other.filter(|text| !text.is_empty()) {
+        Some(other) => secret
+            .accepting(other)
+            .map(Some)
+            .with_context(|| format!("{name}_OTHER")),
+        None => Ok(Some(secret)),
+    }
+}
+
 impl Args {
     fn secret(&self) -> anyhow::Result<Option<PeerSecret>> {
-        let secret = self
-            .cluster_secret
-            .as_deref()
-            .filter(|text| !text.is_empty())
-            .map(PeerSecret::new)
-            .transpose();
-        let secret = secret.context("PUBSUB_CLUSTER_SECRET")?;
-        let other = self
-            .cluster_secret_other
-            .as_deref()
-            .filter(|text| !text.is_empty());
-        let secret = match (secret, other) {
-            (Some(secret), Some(other)) => Some(
-                secret
-                    .accepting(other)
-                    .context("PUBSUB_CLUSTER_SECRET_OTHER")?,
-            ),
-            (secret, _) => secret,
-        };
+        let secret = rotating_secret(
+            "PUBSUB_CLUSTER_SECRET",
+            self.cluster_secret.as_deref(),
+            self.cluster_secret_other.as_deref(),
+        )?;
         if secret.is_none() && !self.election_host.is_loopback() {
             bail!(
                 "ELECTION_HOST is {}, which is not a loopback address, and there is no cluster secret: set PUBSUB_CLUSTER_SECRET to \
                  the same value of at least 16 bytes on every broker and on the discovery service",
                 self.election_host
+            );
+        }
+        Ok(secret)
+    }
+
+    fn sqs_secret(&self) -> anyhow::Result<Option<PeerSecret>> {
+        if !self.sqs {
+            return Ok(None);
+        }
+        let secret = rotating_secret(
+            "PUBSUB_SQS_SECRET",
+            self.sqs_secret.as_deref(),
+            self.sqs_secret_other.as_deref(),
+        )?;
+        if secret.is_none() && self.auth != AccessMode::Off {
+            bail!(
+                "PUBSUB_SQS needs PUBSUB_SQS_SECRET unless PUBSUB_AUTH is off: set it to the same \
+                 value of at least 16 bytes on every broker"
             );
         }
         Ok(secret)
@@ -409,6 +444,7 @@ impl Args {
             administrators: entries(&self.admins),
             accounts,
             issuers,
+            sqs_secret: self.sqs_secret()?,
         })
     }
 
@@ -498,6 +534,7 @@ impl Args {
                 .tls_dir
                 .filter(|directory| !directory.as_os_str().is_empty()),
             tls_client_ca_file: self.tls_client_ca_file,
+            sqs: self.sqs,
             tls_only: self.tls_only,
             feature_level: self.feature_level,
             zone: zone(self.zone, self.zone_file)?,

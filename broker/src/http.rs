@@ -16,6 +16,7 @@ mod redrive;
 mod route;
 mod routes;
 mod serve;
+mod sqs;
 mod tokens;
 mod ui;
 mod work;
@@ -60,7 +61,10 @@ use uuid::Uuid;
 pub(crate) struct Api(Arc<Routers>);
 
 struct Routers {
-    publishing: Option<(App, Stamp)>,
+    app: App,
+    stamp: Stamp,
+    has_fast_path: bool,
+    serves_sqs: bool,
     routes: Router,
     probes: Router,
 }
@@ -76,23 +80,23 @@ impl tower::Service<http::Request<Incoming>> for Api {
 
     fn call(&mut self, request: http::Request<Incoming>) -> Self::Future {
         let mut request = request.map(Body::new);
+        if let Some(route) = sqs::route_of(request.headers()) {
+            let api = Arc::clone(&self.0);
+            return Box::pin(async move { Ok(api.answer_sqs(request, route).await) });
+        }
+
         dots::unescape(request.uri_mut());
         if access::long_token::is_in_body(&request) {
             let routes = self.0.routes.clone();
             return Box::pin(access::long_token::into_get(request).then(|get| routes.oneshot(get)));
         }
 
-        let Some(topic) = self
-            .0
-            .publishing
-            .as_ref()
-            .and_then(|_| published_to(&request))
-        else {
+        let Some(topic) = published_to(&request).filter(|_| self.0.has_fast_path) else {
             return Box::pin(self.0.routes.clone().oneshot(request));
         };
         let api = Arc::clone(&self.0);
         Box::pin(async move {
-            let (app, stamp) = api.publishing.as_ref().expect("checked above");
+            let Routers { app, stamp, .. } = &*api;
             let publish = async |request, cx| {
                 // Pin the future where it is created, because it is too large to be moved cheaply.
                 let response = pin!(publish::publish(
@@ -107,6 +111,29 @@ impl tower::Service<http::Request<Incoming>> for Api {
             };
             Ok(stamp.answer(request, Some(PUBLISH), publish).await)
         })
+    }
+}
+
+impl Routers {
+    /// Serves an SQS request. It bypasses the middleware, because its signature covers its body.
+    async fn answer_sqs(&self, request: Request, route: &str) -> Response {
+        let mut exchange = self.stamp.begin(&request, Some(route));
+        let via = request.extensions().get().copied();
+        let cx = Context {
+            connection: exchange.connection.clone(),
+            request_id: exchange.id.to_str().ok().map(str::to_owned),
+            ..Context::new(Principal::Undecided, "sqs", via)
+        };
+
+        let response = pin!(sqs::serve(&self.app, self.serves_sqs, request, cx));
+        let response = AssertUnwindSafe(response).catch_unwind().await;
+        let mut response = response.unwrap_or_else(error::panicked);
+
+        exchange.id.set_sensitive(true);
+        response
+            .headers_mut()
+            .insert("x-amzn-requestid", exchange.id.clone());
+        self.stamp.finish(exchange, response).await
     }
 }
 
@@ -129,7 +156,7 @@ fn published_to(request: &Request) -> Option<String> {
 }
 
 /// Returns the client API of a broker.
-pub(crate) fn api(service: Service, origins: Origins, max_streams: usize) -> Api {
+pub(crate) fn api(service: Service, origins: Origins, max_streams: usize, serves_sqs: bool) -> Api {
     // Declaring the routes builds their whole OpenAPI description, so it is done only once.
     let (routes, ui_routes) = (openapi::all_routes(), ui::routes());
     let index = RouteIndex::new(routes.iter().chain(&ui_routes));
@@ -162,20 +189,20 @@ pub(crate) fn api(service: Service, origins: Origins, max_streams: usize) -> Api
     // Publishes normally take a fast path that bypasses the middleware, including the CORS layer.
     // If allowed origins are configured, every response needs CORS headers, so the fast path is
     // disabled.
-    let publishing = origins
-        .named
-        .is_empty()
-        .then(|| (app.clone(), stamp.clone()));
+    let has_fast_path = origins.named.is_empty();
     // Requests on the probe port run as the system principal, because that port is meant for
     // metrics scrapers that have no token.
     let scraper = Extension(Context::new(Principal::System, "probe", None));
     let probes = Router::from(router(probes))
-        .with_state(app)
+        .with_state(app.clone())
         .layer(scraper)
         .fallback(error::no_route);
     Api(Arc::new(Routers {
-        publishing,
-        routes: wrap(routes, stamp, origins),
+        app,
+        has_fast_path,
+        serves_sqs,
+        routes: wrap(routes, stamp.clone(), origins),
+        stamp,
         probes,
     }))
 }
@@ -239,6 +266,16 @@ struct Stamp {
     /// The broker's service. The middleware uses it to check quotas, and to find out whether this
     /// broker is cut off from the cluster.
     service: Option<Service>,
+}
+
+/// What the middleware remembers of a request until its response.
+struct Exchange<'a> {
+    started: Instant,
+    id: HeaderValue,
+    method: Method,
+    version: Version,
+    route: Option<&'a str>,
+    connection: Option<Connection>,
 }
 
 /// Generates request ids. Each id consists of a random number, chosen once at startup, followed by
@@ -330,6 +367,22 @@ impl Stamp {
         }
     }
 
+    fn begin<'a>(&self, request: &Request, route: Option<&'a str>) -> Exchange<'a> {
+        let given = request
+            .headers()
+            .get(&headers::REQUEST_ID)
+            .filter(|id| is_request_id(id))
+            .cloned();
+        Exchange {
+            started: Instant::now(),
+            id: given.unwrap_or_else(|| self.ids.make()),
+            method: request.method().clone(),
+            version: request.version(),
+            route,
+            connection: request.extensions().get().cloned(),
+        }
+    }
+
     /// Checks a request, runs the handler `answer`, records metrics, and adds the common response
     /// headers.
     async fn answer(
@@ -338,19 +391,11 @@ impl Stamp {
         route: Option<&str>,
         answer: impl AsyncFnOnce(Request, Context) -> Response,
     ) -> Response {
-        let started = Instant::now();
-        let given = request
-            .headers()
-            .get(&headers::REQUEST_ID)
-            .filter(|id| is_request_id(id))
-            .cloned();
-        let mut id = given.unwrap_or_else(|| self.ids.make());
-        let method = request.method().clone();
-        let version = request.version();
-        let mut cx = self.context(&request, &id);
+        let exchange = self.begin(&request, route);
+        let mut cx = self.context(&request, &exchange.id);
         if cx.principal.awaits_key() {
             Box::pin(cx.principal.key_fetched()).await;
-            cx = self.context(&request, &id);
+            cx = self.context(&request, &exchange.id);
         }
         let path = route.map(|route| route.strip_prefix("/v1").unwrap_or(route));
         let matched = path.map(|path| Matched {
@@ -370,14 +415,25 @@ impl Stamp {
                 })
                 .err()
             });
-        let connection = cx.connection.clone();
-        let mut response = match allowed.and_then(|()| openapi::parameters::check(&request, path)) {
+        let response = match allowed.and_then(|()| openapi::parameters::check(&request, path)) {
             Ok(()) => match over_quota {
                 None => answer(request, cx).await,
                 Some(refusal) => Box::pin(refusal.respond(request)).await,
             },
             Err(refused) => refused.into_response(),
         };
+        self.finish(exchange, response).await
+    }
+
+    async fn finish(&self, exchange: Exchange<'_>, mut response: Response) -> Response {
+        let Exchange {
+            started,
+            mut id,
+            method,
+            version,
+            route,
+            connection,
+        } = exchange;
         if let (Some(length), Some(connection)) = (unleased_bytes(&response), &connection) {
             response = Box::pin(lease_late(
                 &self.memory,
@@ -401,9 +457,7 @@ impl Stamp {
         id.set_sensitive(true);
         let headers = response.headers_mut();
         headers.insert(&headers::REQUEST_ID, id);
-        // If this broker did not know its cluster id when the request arrived, look again. The
-        // broker may have joined its cluster in the meantime.
-        if let Some(cluster) = cluster.or_else(|| *self.cluster.borrow()) {
+        if let Some(cluster) = *self.cluster.borrow() {
             cluster_id::add(headers, cluster);
         }
         headers.insert(&headers::BROKER, self.broker.clone());

@@ -545,7 +545,12 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
         }),
     };
     let service = Service::new(broker.clone(), shared.access(config.access, &broker));
-    let api = listeners.api(&service, config.cors_origins, config.max_streams);
+    let api = listeners.api(
+        &service,
+        config.cors_origins,
+        config.max_streams,
+        config.sqs,
+    );
     let kafka = Kafka::new(service.clone(), config.kafka_auto_create_topics);
     let kafka = kafka.with_default_partitions(config.kafka_num_partitions);
     let kafka = kafka.fetching_from_zone(config.kafka_fetch_from_zone);

@@ -74,6 +74,7 @@ impl Listeners {
         service: &Service,
         named: Vec<String>,
         max_streams: usize,
+        serves_sqs: bool,
     ) -> http::Api {
         let origins = http::Origins {
             named,
@@ -81,7 +82,7 @@ impl Listeners {
             on_loopback: self.client_addr.ip().is_loopback(),
             images: Some(service.cluster_layer().images()),
         };
-        http::api(service.clone(), origins, max_streams)
+        http::api(service.clone(), origins, max_streams, serves_sqs)
     }
 
     /// Returns this process's registration for discovery.

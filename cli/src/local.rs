@@ -80,6 +80,9 @@ pub(crate) struct LocalArgs {
     /// Create this topic once all brokers are ready, unless the topic already exists; pass "" to create no topic
     #[arg(long, value_name = "NAME", default_value = "demo-topic")]
     topic: String,
+    /// Also serve the Amazon SQS API, on the HTTP ports
+    #[arg(long)]
+    sqs: bool,
     /// Do not restart a process that exits (by default it is restarted after 3 s)
     #[arg(long)]
     no_restart: bool,
@@ -105,6 +108,11 @@ struct Cluster {
 pub(crate) async fn run(args: LocalArgs) -> Result<(), Failure> {
     let (plan, _port_claim) = prepare(&args)?;
     let secret = secret(&plan.secret_file())?;
+    let sqs_env = if args.sqs {
+        sqs_env(&plan)?
+    } else {
+        Vec::new()
+    };
     let executable = std::env::current_exe().map_err(|error| {
         Failure::local(format!("can't find this program's executable: {error}"))
     })?;
@@ -125,7 +133,11 @@ pub(crate) async fn run(args: LocalArgs) -> Result<(), Failure> {
         pids: BTreeMap::new(),
     };
     let mut plans = vec![cluster.plan.discovery()];
-    plans.extend((1..=cluster.plan.brokers).map(|id| cluster.plan.broker(id)));
+    for id in 1..=cluster.plan.brokers {
+        let mut broker = cluster.plan.broker(id);
+        broker.env.extend(sqs_env.clone());
+        plans.push(broker);
+    }
     for child in plans {
         cluster
             .children
@@ -147,6 +159,16 @@ pub(crate) async fn run(args: LocalArgs) -> Result<(), Failure> {
     };
     cluster.shut_down().await;
     outcome
+}
+
+/// Returns the variables that turn the SQS API on. Its secret is kept like the cluster secret.
+fn sqs_env(plan: &LocalPlan) -> Result<Vec<(&'static str, String)>, Failure> {
+    const SECRET: &str = "PUBSUB_SQS_SECRET";
+    let secret = match std::env::var(SECRET) {
+        Ok(given) if !given.is_empty() => given,
+        _ => secret(&plan.data.join("sqs-secret"))?,
+    };
+    Ok(vec![("PUBSUB_SQS", "true".to_owned()), (SECRET, secret)])
 }
 
 /// Builds the plan, which is the local cluster's configuration, from the arguments. Also returns a
@@ -323,7 +345,7 @@ fn secret(file: &Path) -> Result<String, Failure> {
         Ok(text) if text.trim().len() >= SECRET_BYTES => return Ok(text.trim().to_owned()),
         Ok(_) => {
             return Err(Failure::local(format!(
-                "the cluster secret in file {} is too short",
+                "the secret in file {} is too short",
                 file.display()
             ))
             .hint("delete the file to generate a new secret"));
@@ -354,7 +376,15 @@ impl Cluster {
         }
 
         match args.output.output {
-            Output::Table => self.print_ready(topic),
+            Output::Table => {
+                self.print_ready(topic);
+                if args.sqs {
+                    let url = self.plan.broker_url(1);
+                    crate::output::line(&format!(
+                        "For AWS SDKs: export AWS_ENDPOINT_URL_SQS={url}"
+                    ));
+                }
+            }
             // Print the JSON on a single line. This command keeps running, so a program that reads
             // its output cannot wait for the end of the output.
             Output::Json => crate::output::line(&self.addresses().to_string()),

@@ -24,6 +24,7 @@ Examples:
   pubsub token --as billing/worker                                to test a service account's permissions
   pubsub token new                                                for a program outside of Kubernetes
   pubsub token end-user inbox --subject ann --key ann             for a browser that reads one user's records
+  PUBSUB_TOKEN=pst_... pubsub token sqs                           for an AWS SDK that acts as that token
 
 Without a subcommand, this command prints a ticket: a short-lived token that is signed with the cluster
 secret. A ticket is valid for at most 12 hours. It gives administrator rights, unless you limit it to the
@@ -66,6 +67,18 @@ enum TokenCommand {
         pubsub token end-user inbox --subject ann --key-prefix team-7/ --for 1h"
     )]
     EndUser(Box<EndUserArgs>),
+    /// Print the credentials with which an SQS client acts as your token, which must be from `pubsub token new`
+    #[command(after_help = "Example:\n  export $(PUBSUB_TOKEN=pst_... pubsub token sqs)")]
+    Sqs(Box<SqsArgs>),
+}
+
+/// Arguments of `pubsub token sqs`.
+#[derive(Debug, Args)]
+struct SqsArgs {
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    connection: Connection,
 }
 
 /// Arguments of `pubsub token end-user`.
@@ -119,6 +132,7 @@ pub(crate) async fn run(args: TokenArgs) -> Result<(), Failure> {
             Ok(())
         }
         Some(TokenCommand::EndUser(args)) => print_for_end_user(*args).await,
+        Some(TokenCommand::Sqs(args)) => print_for_sqs(*args).await,
         None => print_ticket(args.account, args.data, args.life),
     }
 }
@@ -144,6 +158,17 @@ async fn print_for_end_user(args: EndUserArgs) -> Result<(), Failure> {
     let client = args.connection.client(RETRY_DEADLINE).await?;
     let issued = client.end_user_token(&args.topic, &request).await?;
     args.output.print(&issued, |issued| issued.token.clone());
+    Ok(())
+}
+
+async fn print_for_sqs(args: SqsArgs) -> Result<(), Failure> {
+    let client = args.connection.client(RETRY_DEADLINE).await?;
+    args.output.print(&client.sqs_credentials().await?, |it| {
+        format!(
+            "AWS_ACCESS_KEY_ID={}\nAWS_SECRET_ACCESS_KEY={}",
+            it.access_key_id, it.secret_access_key
+        )
+    });
     Ok(())
 }
 

@@ -1,7 +1,8 @@
-//! Issuing tokens for end users.
+//! Issuing tokens for end users, and credentials for SQS clients.
 
 use crate::Client;
 use crate::transport::{CallError, Effect, Request, segment};
+use pubsub_api::wire::sqs::SqsCredentials;
 use pubsub_api::wire::tokens::{EndUserToken, TokenRequest};
 use reqwest::Method;
 
@@ -23,6 +24,19 @@ impl Client {
     ) -> Result<EndUserToken, CallError> {
         let path = format!("/topics/{}/tokens", segment(topic));
         let call = Request::new(Method::POST, path).json(request);
+        self.transport.json(call.effect(Effect::Repeatable)).await
+    }
+
+    /// Returns the credentials with which an AWS SDK acts as this client's token.
+    ///
+    /// # Errors
+    /// `FORBIDDEN` unless the token is from `pubsub token new`; `UNSUPPORTED` if the SQS API or
+    /// authentication is off; otherwise see [`CallError`].
+    ///
+    /// # Cancel safety
+    /// May be dropped at any time.
+    pub async fn sqs_credentials(&self) -> Result<SqsCredentials, CallError> {
+        let call = Request::new(Method::POST, "/session/sqs".to_owned());
         self.transport.json(call.effect(Effect::Repeatable)).await
     }
 }

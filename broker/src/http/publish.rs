@@ -13,6 +13,7 @@ mod keys;
 mod lines;
 mod options;
 mod pieces;
+pub(super) mod records;
 mod trace;
 mod values;
 
@@ -328,7 +329,9 @@ impl Publish<'_> {
     async fn many(&self, records: Vec<NewRecord<'_>>) -> ServiceResult<Response> {
         self.check_places(|holds| records.iter().all(holds))?;
         let mut results = vec![UNPLACED; records.len()];
-        let duplicate = self.shares(&records, 0, &mut results).await?;
+        let duplicate = self
+            .shares(&records, 0, |index, at, _| results[index] = at)
+            .await?;
         Ok(self.placed(results, duplicate))
     }
 
@@ -341,7 +344,8 @@ impl Publish<'_> {
         let mut done = 0;
         let mut duplicate = true;
         for records in lines.into_batches() {
-            let placed = self.behind(done).shares(&records, done, &mut results).await;
+            let note = |index: usize, at, _| results[index] = at;
+            let placed = self.behind(done).shares(&records, done, note).await;
             duplicate &= placed.map_err(|error| match done {
                 0 => error,
                 _ => partly(error, &format!("the first {done} lines were published")),
@@ -361,14 +365,14 @@ impl Publish<'_> {
         axum::Json(body).into_response()
     }
 
-    /// Publishes records as one batch per partition, and stores their partitions and offsets in
-    /// `results`, starting at index `first`. Returns whether all of the records were duplicates,
-    /// that is, already stored by an earlier attempt.
+    /// Publishes records as one batch per partition, and calls `note` with the index, position and
+    /// timestamp of each. The indexes start at `first`. Returns whether all of the records were
+    /// duplicates, that is, already stored by an earlier attempt.
     async fn shares(
         &self,
         records: &[NewRecord<'_>],
         first: usize,
-        results: &mut [Placed],
+        mut note: impl FnMut(usize, Placed, i64),
     ) -> ServiceResult<bool> {
         let appends =
             self.batches(records, first)?
@@ -387,7 +391,7 @@ impl Publish<'_> {
                     any = true;
                     duplicate &= appended.duplicate;
                     for (offset, index) in (appended.base_offset..).zip(indices) {
-                        results[index] = Placed { partition, offset };
+                        note(index, Placed { partition, offset }, appended.timestamp_ms);
                     }
                 }
                 Err(error) => failed.push(error),

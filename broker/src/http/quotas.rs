@@ -72,6 +72,14 @@ pub(super) fn screen(
 }
 
 impl Refusal {
+    /// Returns the error for a request whose body has been read.
+    pub(super) fn into_error(self, cx: &Context) -> ServiceError {
+        if let Some(connection) = cx.connection.as_ref().filter(|_| self.closes) {
+            connection.drain();
+        }
+        self.error
+    }
+
     /// Reads and discards the request's body, and then responds. If the connection were closed
     /// while the client is still sending, the client would see only a broken connection, and could
     /// not know that nothing was stored.

@@ -229,6 +229,7 @@ fn operations() -> Vec<Route> {
         .audited()
         .local()
         .ignores_body(),
+        route!(tokens::sqs_credentials => Token).ignores_body(),
         route!(ops::stats => Monitor).local(),
         route!(ops::metrics => Monitor)
             .local()

@@ -1,13 +1,16 @@
-//! `POST /topics/{topic}/tokens`: issues tokens for end users.
+//! `POST /topics/{topic}/tokens`: issues tokens for end users. `POST /session/sqs`: returns a token's
+//! credentials for SQS clients.
 
-use crate::http::serve::{App, Segments, Whole};
+use crate::http::serve::{App, Call, Segments, Whole};
 use crate::service::access::end_users;
 use crate::service::error::ServiceResult;
+use crate::service::queue::sqs;
 use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::header;
 use pubsub_core::wire::error::Problem;
+use pubsub_core::wire::sqs::SqsCredentials;
 use pubsub_core::wire::tokens::{EndUserToken, TokenRequest};
 
 /// Issues a short-lived token with which an end user can read some keys of a topic.
@@ -30,4 +33,19 @@ pub(crate) async fn issue_token(
     let request: TokenRequest = whole.json()?;
     let issued: EndUserToken = end_users::issue_token(&app, &whole.cx, &name, request).await?;
     Ok(([(header::CACHE_CONTROL, "no-store")], Json(issued)).into_response())
+}
+
+/// Returns the credentials with which an AWS SDK acts as the caller, who must send a token from `pubsub token new`.
+///
+/// They are always the same for one token and one `PUBSUB_SQS_SECRET`, and end when no grant or tenant lists the token.
+#[utoipa::path(
+    post, path = "/session/sqs", tag = "admin",
+    responses(
+        (status = 200, description = "The credentials. Brokers do not store them", body = SqsCredentials),
+        (status = 422, description = "UNSUPPORTED: the SQS API or authentication is off", body = Problem),
+    )
+)]
+pub(crate) async fn sqs_credentials(State(app): State<App>, call: Call) -> ServiceResult<Response> {
+    let credentials: SqsCredentials = sqs::credentials(&app, &call.cx)?;
+    Ok(([(header::CACHE_CONTROL, "no-store")], Json(credentials)).into_response())
 }

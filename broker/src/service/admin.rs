@@ -225,6 +225,11 @@ async fn route(
             .require_level(Feature::KeyHistoryIndex, "the setting index_keys")
             .await?;
     }
+    if changes.iter().any(names_sqs) {
+        service
+            .require_level(Feature::SqsQueues, "SQS queues")
+            .await?;
+    }
     if changes.iter().any(|it| value_settings(it).is_some()) {
         service
             .require_level(Feature::ValueFormats, "formats and validation")
@@ -606,8 +611,17 @@ fn names_key_index(change: &Change) -> bool {
     }
 }
 
+/// Returns whether a change has the setting `sqs`.
+fn names_sqs(change: &Change) -> bool {
+    settings_of(change).is_some_and(|settings| settings.sqs.is_some())
+}
+
 /// Returns the settings of a change, if they have a format, validation or a schema.
 fn value_settings(change: &Change) -> Option<TopicPatch> {
+    settings_of(change).filter(TopicPatch::describes_values)
+}
+
+fn settings_of(change: &Change) -> Option<TopicPatch> {
     let settings = match change {
         Change::Topic { change, .. } => match &**change {
             TopicChange::Create { request, .. } => request.settings(),
@@ -621,7 +635,7 @@ fn value_settings(change: &Change) -> Option<TopicPatch> {
         },
         _ => return None,
     };
-    settings.describes_values().then_some(settings)
+    Some(settings)
 }
 
 /// What the audit log records about a change.

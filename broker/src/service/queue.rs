@@ -8,6 +8,7 @@ pub(crate) mod redrive;
 pub(super) mod selected;
 pub(crate) mod settings;
 pub(crate) mod share;
+pub(crate) mod sqs;
 
 use crate::service::Service;
 use crate::service::context::Context;
@@ -289,6 +290,7 @@ fn parse_verdicts(request: &AckBody) -> ServiceResult<Verdicts> {
         renew: receipts("renew", &request.renew)?,
         back: receipts("back", &request.back)?,
         snooze: receipts("snooze", &request.snooze)?,
+        delete: vec![],
         gone: vec![],
         may_have_crashed: false,
         ack_wait_ms: valid_timeout(request.ack_wait_ms)?,

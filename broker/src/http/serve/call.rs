@@ -198,6 +198,16 @@ impl Whole {
         has_grown.then_some(()).ok_or_else(no_room)
     }
 
+    /// Reserves memory for the body and a decoded copy, in the share of a principal that was not
+    /// known before the body had arrived.
+    ///
+    /// # Errors
+    /// 503 if the memory is not available.
+    pub(crate) fn reserve_decoded(&mut self, memory: &Memory) -> ServiceResult<()> {
+        self._lease = memory.request_lease(&self.cx.principal);
+        self.reserve_more(memory, self.body.len())
+    }
+
     /// Parses the body as JSON.
     ///
     /// # Errors

@@ -167,7 +167,7 @@ impl Origins {
 
 /// Returns the host and port that the request is addressed to. This is the address that the browser
 /// used, unless a proxy has rewritten it.
-fn host_of<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> &'a str {
+pub(crate) fn host_of<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> &'a str {
     uri.authority()
         .map_or_else(|| header_text(headers, header::HOST), Authority::as_str)
 }

@@ -3,6 +3,8 @@
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, unavailable};
+use crate::service::topics::Topic;
+use pubsub_core::group::GroupDescription;
 use pubsub_core::ids::{GroupId, TopicPartition};
 use pubsub_core::wire::work::LagTotal;
 
@@ -22,6 +24,25 @@ pub(crate) async fn total(
     cx.may_describe_topic(topic)?;
     let topic = service.user_topic(cx, topic).await?;
     let description = service.find_group(&group).await?.unwrap_or_default();
+    let lag = in_topic(service, &topic, &description).await?;
+    let paused = description
+        .working_on
+        .iter()
+        .any(|work| work.topic == topic.id && work.settings.paused);
+    Ok(LagTotal::new(
+        group.into(),
+        topic.name.to_string(),
+        lag,
+        paused,
+    ))
+}
+
+/// Returns the lag of a group that has just been described.
+pub(in crate::service) async fn in_topic(
+    service: &Service,
+    topic: &Topic,
+    description: &GroupDescription,
+) -> ServiceResult<u64> {
     // Read the end offsets after the group's progress. Otherwise the group could advance past end
     // offsets that are already outdated, and the lag would appear too low.
     let partitions = (0..topic.partitions()).map(|partition| TopicPartition {
@@ -40,14 +61,5 @@ pub(crate) async fn total(
         );
         return Err(unavailable(detail).partition(missing.partition));
     }
-    let paused = description
-        .working_on
-        .iter()
-        .any(|work| work.topic == topic.id && work.settings.paused);
-    Ok(LagTotal::new(
-        group.into(),
-        topic.name.to_string(),
-        description.lag(ends.values()),
-        paused,
-    ))
+    Ok(description.lag(ends.values()))
 }

@@ -14,7 +14,8 @@ use pubsub_core::ids::{GroupId, TopicName};
 use pubsub_core::limits::TOPIC_NAME_BYTES_MAX;
 use pubsub_core::wire::admin::TopicCreation;
 use pubsub_core::wire::error::ProblemCode;
-use pubsub_core::wire::formats::Validation;
+use pubsub_core::wire::formats::{Validation, ValueFormat};
+use pubsub_core::wire::sqs::SqsQueue;
 use pubsub_core::wire::work::{WorkSettings, WorkStatus};
 use std::ops::Range;
 use std::time::Duration;
@@ -108,6 +109,19 @@ pub(crate) async fn dead_letter_topic(
             if name.strip_suffix(DEAD_LETTERS) == Some(source.name.as_str()) {
                 request.value_format = Some(config.value_format).filter(|it| !it.is_default());
                 request.key_format = Some(config.key_format).filter(|it| !it.is_default());
+            } else if config
+                .sqs
+                .as_ref()
+                .is_some_and(|it| it.created_ms.is_some())
+            {
+                // The target of a redrive policy was deleted. SQS clients must see its successor.
+                let mut queue = SqsQueue::default();
+                queue.created_ms = Some(crate::clock::trusted_ms());
+                request = request
+                    .with_partitions(Some(1))
+                    .with_value_format(Some(ValueFormat::Text))
+                    .with_max_record_bytes(config.max_record_bytes)
+                    .with_sqs(Some(queue.into()));
             }
             create_topic(service, &SYSTEM, request, Instant::now() + TIMEOUT).await?;
             service.topic(&SYSTEM, &name).await

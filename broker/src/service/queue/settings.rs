@@ -21,6 +21,7 @@ use pubsub_core::ids::{GroupId, Offset, TopicName};
 use pubsub_core::limits::{WORK_CONDITION_BYTES_MAX, WORK_CONDITIONS_MAX};
 use pubsub_core::peer::Start;
 use pubsub_core::selector::Selector;
+use pubsub_core::sqs;
 use pubsub_core::wire::work::{BeginAt, WorkSettings, WorkStatus};
 
 /// Changes a group's settings for a topic or a selector, and returns them with any warnings.
@@ -46,6 +47,14 @@ pub(crate) async fn configure(
         change.dead_letter_principal =
             principal_to_store(cx, &group, &request, change.dead_letter_topic.as_ref())?;
         let topic = service.user_topic(cx, &request.topic).await?;
+        if sqs::breaks_order(&topic.entry, &group, &change) {
+            let msg = "the group of an SQS FIFO queue must be ordered";
+            return Err(ServiceError::field(
+                "value_error",
+                &["body", "ordered"],
+                msg,
+            ));
+        }
         require_levels(service, &request).await?;
         if request.from == Some(BeginAt::Latest) {
             change.begin = Some(Begin::Ends(ends_of(service, &topic).await?));

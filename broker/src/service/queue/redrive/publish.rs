@@ -10,6 +10,7 @@ use crate::service::publish::validation::{Values, findings};
 use futures::{StreamExt, TryStreamExt};
 use pubsub_core::group::redrive::{Intent, Letter};
 use pubsub_core::group::requests;
+use pubsub_core::group::work::jobs::JobId;
 use pubsub_core::ids::Offset;
 use pubsub_core::limits::REDRIVE_STEP_LETTERS;
 use pubsub_core::record::{Batch, Producer};
@@ -93,6 +94,7 @@ impl Source<'_> {
             .buffer_unordered(PARTITIONS_AT_ONCE)
             .try_collect::<()>()
             .await?;
+        self.delete_from_queue(intent.partition, &offsets).await?;
 
         // The intent is the coordinator's record of this unfinished redrive step. Close it only
         // after all copies of the dead letters are committed. If this request fails before this
@@ -108,6 +110,23 @@ impl Source<'_> {
             .dead_letters_redriven
             .inc_by(offsets.len() as u64);
         Ok(offsets)
+    }
+
+    /// If the dead-letter topic is an SQS queue, finishes the copied dead letters there, so that a
+    /// redrive moves them.
+    async fn delete_from_queue(&self, partition: u32, offsets: &[Offset]) -> ServiceResult<()> {
+        let Some(group) = self.sqs_group().filter(|_| !offsets.is_empty()) else {
+            return Ok(());
+        };
+        let jobs = offsets.iter().map(|offset| JobId::new(partition, *offset));
+        let cancel = requests::cancel_jobs(group, self.dead_letters.id, jobs.collect());
+
+        // A queue that refuses, for example because it is frozen, keeps its messages. Only a failure
+        // that will pass may keep the intent open.
+        match self.service.group(cancel, coordinator_deadline()).await {
+            Err(error) if error.0.status >= 500 => Err(error),
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 
     /// Returns the dead letters at these offsets, except for those that have been deleted.

@@ -234,7 +234,22 @@ impl Source<'_> {
         }
 
         let request = requests::excluded_dead_letters(self.ledger());
-        self.service.group(request, coordinator_deadline()).await
+        let mut excluded = self.service.group(request, coordinator_deadline()).await?;
+
+        if let Some(group) = self.sqs_group() {
+            let request = requests::excluded_dead_letters(LedgerId {
+                group,
+                ..self.ledger()
+            });
+            let deleted = self.service.group(request, coordinator_deadline()).await?;
+            excluded.processed.extend(deleted.processed);
+        }
+        Ok(excluded)
+    }
+
+    /// Returns the group that reads the dead-letter topic, if that is an SQS queue.
+    pub(super) fn sqs_group(&self) -> Option<GroupId> {
+        pubsub_core::sqs::group_of(&self.dead_letters.entry)
     }
 
     /// Examines up to `records_max` records, beginning at `offsets.start`, and returns this queue's

@@ -1,0 +1,94 @@
+//! Publishes records that another protocol on the HTTP port has decoded.
+
+use super::Publish;
+use super::body::Body;
+use super::json::NewRecord;
+use super::options::PublishOptions;
+use crate::http::serve::App;
+use crate::service::context::Context;
+use crate::service::error::ServiceResult;
+use crate::service::publish::dedup::claim;
+use crate::service::publish::validation::is_validated;
+use crate::service::topics::Topic;
+use bytes::Bytes;
+use pubsub_core::dedup::Claim;
+use pubsub_core::delay::records::Schedule;
+use pubsub_core::limits::PUBLISH_TIMEOUT_MS_DEFAULT;
+use pubsub_core::partition::Acks;
+use pubsub_core::wire::client::Placed;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// An idempotency key under which any later records count as a repetition, whatever they hold.
+#[derive(Clone, Copy)]
+pub(in crate::http) struct Deduplication<'a> {
+    pub(in crate::http) key: &'a str,
+    pub(in crate::http) window_ms: u32,
+}
+
+/// Publishes records whose bytes the caller has already charged to its quota. Returns the position
+/// and timestamp of each, or `None` if they are delayed.
+pub(in crate::http) async fn publish_records(
+    app: &App,
+    cx: &Context,
+    topic: &Topic,
+    records: Vec<NewRecord<'_>>,
+    delay_ms: u64,
+    deduplication: Option<Deduplication<'_>>,
+) -> ServiceResult<Vec<Option<(Placed, i64)>>> {
+    let timeout = Duration::from_millis(PUBLISH_TIMEOUT_MS_DEFAULT);
+    let deadline = Instant::now() + timeout;
+    let schedule = (delay_ms > 0).then_some(Schedule::After(delay_ms));
+
+    let mut results = vec![None; records.len()];
+    let body = Body::Many(records);
+    body.check_sizes(&topic.name, topic.entry.config.record_bytes_max() as u64)?;
+
+    let mut claimed = None;
+    if let Some(Deduplication { key, window_ms }) = deduplication {
+        let to = (topic, schedule.is_some());
+        let found = claim(app, cx, to, key, |_| {}, deadline).await?;
+        claimed = Some(Claim { window_ms, ..found });
+    }
+    let at = Publish {
+        app,
+        topic,
+        layout: topic.layout(),
+        wanted: PublishOptions {
+            acks: Acks::All,
+            partition: None,
+            partitioner: None,
+            expected_offset: None,
+            timeout,
+            schedule,
+        },
+        deadline,
+        producer: None,
+        claim: claimed.as_ref(),
+        trace: None,
+        invalid: None,
+        cx,
+    };
+
+    let invalid = match is_validated(topic) {
+        true => at.validate(&body, &Bytes::new()).await?,
+        false => None,
+    };
+    let at = Publish {
+        invalid: invalid.as_ref(),
+        ..at
+    };
+    if let Some(rejection) = at.rejection().filter(|_| !at.may_be_retry(&body)) {
+        return Err(rejection);
+    }
+
+    if let Some(schedule) = schedule {
+        at.publish_delayed(body, schedule).await?;
+    } else if let Body::Many(records) = &body {
+        let note =
+            |index: usize, placed, timestamp_ms| results[index] = Some((placed, timestamp_ms));
+        at.shares(records, 0, note).await?;
+        at.report_invalid(|index| results[index].map(|(it, _)| (it.partition, it.offset)));
+    }
+    Ok(results)
+}

@@ -1,0 +1,183 @@
+//! Work queues as SQS clients use them: by one name, for a topic and its group.
+
+pub(crate) mod admin;
+
+use super::{Delivery, mark_ambiguous, take, work};
+use crate::service::Service;
+use crate::service::context::Context;
+use crate::service::error::{ServiceError, ServiceResult, topic_not_found};
+use crate::service::topics::Topic;
+use pubsub_core::control::image::Image;
+use pubsub_core::group::work::{Receipt, Verdicts};
+use pubsub_core::ids::GroupId;
+use pubsub_core::sqs::group_of;
+use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::wire::sqs::{SqsCredentials, SqsQueue, is_fifo};
+use pubsub_core::wire::work::{AckBody, TakeBody};
+
+/// The last error of a job whose consumer has set its visibility timeout to zero.
+const MADE_VISIBLE: &str = "the consumer made the message visible again";
+
+/// A topic that has the setting `sqs`.
+pub(crate) struct Queue {
+    pub(crate) topic: Topic,
+    group: GroupId,
+}
+
+impl Queue {
+    /// Returns a topic's queue, even if its creation is pending.
+    fn of(topic: Topic) -> Option<Self> {
+        let group = group_of(&topic.entry)?;
+        Some(Self { topic, group })
+    }
+
+    fn ready(topic: Topic) -> Option<Self> {
+        Self::of(topic).filter(|queue| queue.sqs().pending.is_none())
+    }
+
+    fn in_image(image: &Image, name: &str) -> Option<Self> {
+        let (id, _) = image.topic_by_name(&name.try_into().ok()?)?;
+        Self::ready(Topic::of(image, id)?)
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        self.topic.name.as_str()
+    }
+
+    pub(crate) fn sqs(&self) -> &SqsQueue {
+        let sqs = self.topic.entry.config.sqs.as_ref();
+        sqs.expect("a queue is made from a topic with this setting")
+    }
+
+    pub(crate) fn is_fifo(&self) -> bool {
+        is_fifo(self.name())
+    }
+}
+
+/// Returns a queue on which the caller has any permission.
+///
+/// # Errors
+/// 401, 403 or 503; `TOPIC_NOT_FOUND` also for a topic that is not a queue.
+pub(crate) async fn find(service: &Service, cx: &Context, name: &str) -> ServiceResult<Queue> {
+    cx.may_describe_topic(name)?;
+    match Queue::ready(service.topic(cx, name).await?) {
+        Some(queue) => Ok(queue),
+        None => Box::pin(find_current(service, cx, name)).await,
+    }
+}
+
+/// Like [`find`], but reflects every change that any broker has acknowledged.
+pub(crate) async fn find_current(
+    service: &Service,
+    cx: &Context,
+    name: &str,
+) -> ServiceResult<Queue> {
+    cx.may_describe_topic(name)?;
+    service.confirmed_image().await?;
+    Queue::ready(service.topic(cx, name).await?).ok_or_else(|| topic_not_found(name))
+}
+
+/// Returns the queues that the caller may see.
+pub(crate) async fn list(service: &Service, cx: &Context) -> ServiceResult<Vec<Queue>> {
+    cx.is_authenticated()?;
+    let image = service.confirmed_image().await?;
+    let topics = cx.listed_topics(&image, false);
+    let queues = topics.filter_map(|(id, _)| Queue::ready(Topic::of(&image, id)?));
+    Ok(queues.collect())
+}
+
+/// Waits for jobs. `timeout_ms` replaces the queue's visibility timeout.
+pub(crate) async fn receive(
+    service: &Service,
+    cx: &Context,
+    queue: &Queue,
+    jobs_max: u32,
+    wait_ms: u64,
+    timeout_ms: Option<u64>,
+) -> ServiceResult<Delivery> {
+    let timeout_ms = timeout_ms.or(queue.sqs().stays_visible.then_some(0));
+    let mut request = TakeBody::new(AckBody::new(queue.name(), queue.group.clone()));
+    request.max_records = Some(jobs_max);
+    request.timeout_ms = Some(wait_ms);
+    request.ack_wait_ms = timeout_ms.filter(|ms| *ms > 0);
+    let delivery = take(service, cx, request).await?;
+
+    if timeout_ms == Some(0) && !delivery.jobs.is_empty() {
+        let receipts = delivery.jobs.iter().map(|job| job.receipt).collect();
+        change_visibility(service, cx, queue, receipts, 0).await?;
+    }
+    Ok(delivery)
+}
+
+/// Acknowledges jobs. A receipt that the queue does not know has no effect.
+pub(crate) async fn delete(
+    service: &Service,
+    cx: &Context,
+    queue: &Queue,
+    receipts: Vec<Receipt>,
+) -> ServiceResult<()> {
+    let verdicts = Verdicts {
+        delete: receipts,
+        ..Verdicts::default()
+    };
+    report(service, cx, queue, verdicts).await.map(drop)
+}
+
+/// Restarts the timeout of jobs in flight. Returns the receipts that have expired.
+pub(crate) async fn change_visibility(
+    service: &Service,
+    cx: &Context,
+    queue: &Queue,
+    receipts: Vec<Receipt>,
+    timeout_ms: u64,
+) -> ServiceResult<Vec<Receipt>> {
+    let mut verdicts = Verdicts::default();
+    if timeout_ms == 0 {
+        verdicts.retry = receipts;
+        verdicts.delay_ms = Some(0);
+        verdicts.reason = Some(MADE_VISIBLE.to_owned());
+    } else {
+        verdicts.renew = receipts;
+        verdicts.ack_wait_ms = Some(timeout_ms);
+    }
+    report(service, cx, queue, verdicts).await
+}
+
+async fn report(
+    service: &Service,
+    cx: &Context,
+    queue: &Queue,
+    verdicts: Verdicts,
+) -> ServiceResult<Vec<Receipt>> {
+    cx.may_consume(queue.name(), Some(&queue.group))?;
+    if verdicts.count() == 0 {
+        return Ok(Vec::new());
+    }
+
+    let worked = work(service, &queue.topic, &queue.group, verdicts, None).await;
+    Ok(worked.map_err(mark_ambiguous)?.refused)
+}
+
+/// Returns the credentials with which an SQS client acts as the caller.
+///
+/// # Errors
+/// 401; 403 unless the caller has sent a static token; `UNSUPPORTED` if no credentials are needed.
+pub(crate) fn credentials(service: &Service, cx: &Context) -> ServiceResult<SqsCredentials> {
+    const ACTION: &str = "token.sqs";
+    let unsupported = |detail| Err(ServiceError::new(ProblemCode::Unsupported, detail));
+    cx.is_authenticated()?;
+    if service.access().is_off() {
+        return unsupported("authentication is off, so SQS clients can use any credentials");
+    }
+    if !service.access().has_sqs_secret() {
+        return unsupported("the SQS API is off: set PUBSUB_SQS and PUBSUB_SQS_SECRET");
+    }
+
+    let credentials = cx.principal.sqs_credentials().ok_or_else(|| {
+        let detail =
+            "only a token from `pubsub token new` has SQS credentials: send that token itself";
+        ServiceError::new(ProblemCode::Forbidden, detail)
+    });
+    cx.audit(ACTION, "cluster", credentials.as_ref().err());
+    credentials
+}
