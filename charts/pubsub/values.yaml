@@ -340,6 +340,14 @@ encryption:
   # encrypted.
   existingSecret: ""
 
+# The Amazon SQS API, on the HTTP port.
+sqs:
+  # Serve the SQS API.
+  enabled: false
+  # Name of a Secret with the key sqs-secret (openssl rand -hex 24) and optionally sqs-secret-other, from which the clients'
+  # credentials are derived. If empty, Helm generates one.
+  existingSecret: ""
+
 # User and groups of all pods.
 podSecurity:
   # Let the cluster assign them, as OpenShift requires. The IDs below are then ignored.

@@ -99,6 +99,9 @@ metrics:
       release: prometheus
   dashboard:
     enabled: true
+sqs:
+  enabled: true
+  existingSecret: sqs-keys
 kafka:
   enabled: true
   fetchFromZone: true

@@ -146,6 +146,9 @@ kafka:
       annotations: {}
 encryption:
   existingSecret: ""
+sqs:
+  enabled: false
+  existingSecret: ""
 podSecurity:
   assignedByCluster: false
   runAsUser: 65532

@@ -119,3 +119,7 @@ this searches the DER bytes for a dNSName: the tag 0x82, the length, the name. T
 {{- define "pubsub.clusterSecret" -}}
 {{- default (printf "%s-cluster" (include "pubsub.fullname" .)) .Values.auth.existingSecret -}}
 {{- end -}}
+
+{{- define "pubsub.sqsSecret" -}}
+{{- default (printf "%s-sqs" (include "pubsub.fullname" .)) .Values.sqs.existingSecret -}}
+{{- end -}}

@@ -100,6 +100,13 @@
 - {name: PUBSUB_KAFKA_OUTSIDE_ADVERTISED, value: {{ . | quote }}}
 {{- end }}
 {{- end }}
+{{- if .Values.sqs.enabled }}
+- {name: PUBSUB_SQS, value: "true"}
+- name: PUBSUB_SQS_SECRET
+  valueFrom: {secretKeyRef: {name: {{ include "pubsub.sqsSecret" . }}, key: sqs-secret}}
+- name: PUBSUB_SQS_SECRET_OTHER
+  valueFrom: {secretKeyRef: {name: {{ include "pubsub.sqsSecret" . }}, key: sqs-secret-other, optional: true}}
+{{- end }}
 {{ include "pubsub.secretsEnv" . }}
 {{- with .Values.encryption.existingSecret }}
 - name: PUBSUB_STORAGE_KEY
