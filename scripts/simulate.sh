@@ -21,7 +21,7 @@ elif [ -n "${PLAN:-}" ]; then
     arguments=(plan "$PLAN")
 elif [ -n "$modes" ]; then
     arguments=(search ${SEEDS:+--seeds "$SEEDS"} ${FIRST:+--first "$FIRST"} ${MINUTES:+--minutes "$MINUTES"})
-    arguments+=(${REPEAT_EVERY:+--repeat-every "$REPEAT_EVERY"})
+    arguments+=(${REPEAT_EVERY:+--repeat-every "$REPEAT_EVERY"} ${CONTAINING:+--containing "$CONTAINING"})
 else
     arguments=(sample)
 fi

@@ -14,5 +14,6 @@ pub mod quotas;
 pub mod s3;
 pub mod sim;
 pub mod simulation;
+pub mod sqs;
 pub mod sse;
 pub mod workload;

@@ -15,6 +15,7 @@ mod principals;
 mod revocation;
 mod rows;
 mod scram;
+mod sqs;
 mod tenants;
 mod world;
 

@@ -25,6 +25,7 @@ mod replicas;
 mod run;
 mod settings;
 mod share;
+mod sqs;
 mod state;
 mod status;
 mod subscriptions;

@@ -54,6 +54,8 @@ const SITUATIONS: &[&str] = &[
     "a dead letter is discarded",
     "retention deletes finished jobs",
     "a share consumer acknowledges a job",
+    "a FIFO message is sent again",
+    "an SQS dead letter is received",
     "a mirror is promoted",
 ];
 

@@ -38,6 +38,9 @@ pub(crate) struct Search {
     /// Run one seed in this many twice, and compare the hashes. 0 repeats none
     #[arg(long, default_value_t = 20)]
     repeat_every: u64,
+    /// Skip the seeds whose plans lack this text, such as the name of an action
+    #[arg(long, default_value = "")]
+    containing: String,
     #[command(flatten)]
     options: Options,
 }
@@ -90,8 +93,9 @@ impl Search {
                 .is_none_or(|it| started.elapsed() < Duration::from_secs(60) * it)
         };
         let seeds = first..first.saturating_add(self.seeds.unwrap_or(u64::MAX));
+        let is_wanted = |seed: &u64| workload::plan(*seed).to_string().contains(&self.containing);
         let findings = Mutex::new(Findings::default());
-        on_every_core(seeds.take_while(has_time), |seed| {
+        on_every_core(seeds.take_while(has_time).filter(is_wanted), |seed| {
             self.try_seed(seed, &findings)
         })?;
 

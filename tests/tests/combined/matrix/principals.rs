@@ -141,24 +141,28 @@ impl Principal {
         all
     }
 
-    /// Creates this principal's grants, and waits until every broker knows them. Returns a client
-    /// that authenticates as the principal.
-    pub(super) async fn create(self, world: &World, is_user: bool) -> Result<Caller> {
+    /// Returns the grants of a principal that needs them.
+    pub(super) fn grants(self) -> Option<[Grant<'static>; 2]> {
         let (pattern, topic, group) = match self {
-            Self::Anonymous => return Ok(world.admin.with_token(None)),
-            Self::Administrator => {
-                return Ok(if is_user {
-                    world.user("ops")
-                } else {
-                    world.admin.clone()
-                });
-            }
+            Self::Anonymous | Self::Administrator => return None,
             Self::Team { topic, group } => ("team.*", topic, group),
             Self::OtherTeam => ("other.*", ALL, ALL),
             Self::Revoked => ("team.*", ALL, ALL),
             Self::Wildcard(permissions) => ("*", permissions, permissions),
         };
-        let grants = [("topics", pattern, topic), ("groups", pattern, group)];
+        Some([("topics", pattern, topic), ("groups", pattern, group)])
+    }
+
+    /// Creates this principal's grants, and waits until every broker knows them. Returns a client
+    /// that authenticates as the principal.
+    pub(super) async fn create(self, world: &World, is_user: bool) -> Result<Caller> {
+        let Some(grants) = self.grants() else {
+            return Ok(match self {
+                Self::Anonymous => world.admin.with_token(None),
+                _ if is_user => world.user("ops"),
+                _ => world.admin.clone(),
+            });
+        };
         let account = if is_user {
             Account::create_user(world, &grants).await?
         } else {

@@ -308,6 +308,8 @@ fn cluster() -> Vec<Row> {
         ),
         vec![
             http("GET /healthz/cluster", Need::ReadAllTopics),
+            // Only a static token is served, as in `sqs.rs`.
+            http("POST /session/sqs", Need::Token).result(403),
             http("GET /admin/events", Need::ReadAllTopics).query("?limit=1"),
             admin("POST /admin/backups"),
             admin("POST /admin/mirrors").body(r#"{"changes": []}"#),

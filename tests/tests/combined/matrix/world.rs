@@ -15,6 +15,7 @@ use pubsub_tests::kafka::batch::{Producer, Record, encode, encode_in_transaction
 use pubsub_tests::kafka::client::Client;
 use pubsub_tests::kafka::request::Request;
 use pubsub_tests::kafka::transactions::{Transactor, Version};
+use pubsub_tests::sqs;
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -44,8 +45,10 @@ static CLUSTER: Shared = Shared::new(|| {
         ("PUBSUB_TLS_CLIENT_CA_FILE", client_ca.to_str().unwrap()),
     ];
     let environment = environment
+        .into_iter()
+        .chain(sqs::ENVIRONMENT)
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .into();
+        .collect();
     Settings {
         environment,
         kafka: true,

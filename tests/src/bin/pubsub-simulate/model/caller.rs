@@ -20,6 +20,7 @@ use pubsub_tests::kafka::client::Client;
 use pubsub_tests::kafka::request::{RETRIABLE, Request, Response};
 use pubsub_tests::quotas::token_of;
 use pubsub_tests::simulation;
+use pubsub_tests::sqs;
 use pubsub_tests::sse::EventStream;
 use serde_json::Value;
 use std::process::Stdio;
@@ -394,5 +395,7 @@ fn environment(setup: &Setup) -> Vec<(String, String)> {
     let set = variables
         .into_iter()
         .filter_map(|(name, value)| Some((name.to_owned(), value?)));
-    set.collect()
+    let sqs = sqs::ENVIRONMENT.into_iter().filter(|_| setup.has_sqs);
+    set.chain(sqs.map(|(name, value)| (name.to_owned(), value.to_owned())))
+        .collect()
 }

@@ -486,9 +486,11 @@ impl Run {
         let directory = tempfile::tempdir_in(self.caller.cluster.dir())?;
         let backup = directory.path().join("backup").display().to_string();
         let existing = self.existing_topics();
-        let names = existing
-            .iter()
-            .flat_map(|topic| ["--topic", &self.topics[*topic].name]);
+        let names = existing.iter().map(|it| self.topics[*it].name.as_str());
+        let queues = self.sqs_queues().into_iter().map(|queue| queue.name());
+        let names = names
+            .chain(queues.collect::<Vec<_>>())
+            .flat_map(|name| ["--topic", name]);
         self.pubsub(
             &["backup", &backup, "--report"]
                 .into_iter()
@@ -499,6 +501,7 @@ impl Run {
         for topic in &existing {
             self.delete(*topic, Protocol::Http).await?;
         }
+        self.delete_sqs_queues().await?;
         // Delete the queues' groups. Also delete the consumer group, unless the open transaction
         // has pending offsets for it, because such a group cannot be deleted.
         let readers = self.transaction.offsets.is_empty().then_some(&self.group);

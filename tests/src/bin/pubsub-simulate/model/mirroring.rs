@@ -5,6 +5,7 @@ use super::caller::until;
 use super::operation::{Action, Ending, Operation, Protocol, Verdict};
 use super::record::{Headers, Key, Payload, Sample};
 use super::run::{Run, TOPICS};
+use super::sqs::{self, Step};
 use super::transactions::Transaction;
 use anyhow::{Context, Result, ensure};
 use pubsub_tests::kafka::transactions::Version;
@@ -104,13 +105,20 @@ pub(super) fn unmirrored_count(operations: &[Operation]) -> usize {
     let last = operations.iter().rposition(|it| {
         matches!(
             it.action,
-            Action::Recreate { .. } | Action::BackUpAndRestore
+            Action::Recreate { .. } | Action::BackUpAndRestore | Action::Sqs(_, Step::Recreate)
         )
     });
     last.map_or(0, |index| index + 1)
 }
 
 impl Run {
+    /// Returns the arguments that select the topics of the mirror's commands.
+    fn mirrored_topics(&self) -> Vec<String> {
+        let queues = self.setup.has_sqs.then(|| sqs::PATTERN.to_owned());
+        let patterns = [self.pattern()].into_iter().chain(queues);
+        patterns.map(|it| format!("--topic={it}")).collect()
+    }
+
     /// Starts `pubsub mirror run`, if the run has reached its mirrored part and no worker runs.
     pub(super) fn start_worker(&mut self) -> Result<()> {
         let (Some(standby), true, None) = (&self.standby, self.is_mirrored, &self.worker) else {
@@ -120,7 +128,7 @@ impl Run {
         let worker = standby
             .command()
             .args(["mirror", "run", "--snapshot-interval", "500ms"])
-            .args(["--topic", &self.pattern()])
+            .args(self.mirrored_topics())
             .env("PUBSUB_SOURCE", self.caller.cluster.urls().join(","))
             .env("PUBSUB_BROKERS", standby.cluster.urls().join(","))
             .spawn()?;
@@ -172,24 +180,16 @@ impl Run {
         self.prepare_for_copy().await?;
 
         let source = self.caller.cluster.urls().join(",");
-        let pattern = self.pattern();
+        let topics = self.mirrored_topics();
+        let topics: Vec<&str> = topics.iter().map(String::as_str).collect();
         self.switch_clusters();
-        let promote = [
-            "mirror",
-            "promote",
-            "--source",
-            &source,
-            "--topic",
-            &pattern,
-            "--timeout",
-            "1m",
-        ];
-        match self.pubsub(&promote).await {
+        let promote = ["mirror", "promote", "--source", &source, "--timeout", "1m"];
+        match self.pubsub(&[&promote[..], &topics].concat()).await {
             Err(_) if self.is_rolled_back => {
                 self.reach("the promotion of a rolled-back source is refused", true);
                 self.switch_clusters();
                 return self
-                    .pubsub(&["mirror", "unfreeze", "--topic", &pattern])
+                    .pubsub(&[&["mirror", "unfreeze"][..], &topics].concat())
                     .await;
             }
             outcome => outcome?,
@@ -197,10 +197,12 @@ impl Run {
         self.reach("a mirror is promoted", true);
         self.worker = None;
         self.granted.clear();
+        self.authorize_sqs().await?;
 
         // Producers and receipts are valid only in their own cluster.
         self.transaction = Transaction::default();
         self.receipts.clear();
+        self.sqs.forget_topics();
         for topic in self.existing_topics() {
             self.topics[topic].keyed.clear();
             for queue in &mut self.topics[topic].queues {

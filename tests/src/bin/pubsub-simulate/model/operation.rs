@@ -5,6 +5,7 @@
 
 use super::faults::Fault;
 use super::record::Sample;
+use super::sqs;
 use pubsub_tests::kafka::transactions::Version;
 use pubsub_tests::simulation::Failure;
 use serde::{Deserialize, Serialize};
@@ -165,6 +166,8 @@ pub(super) enum Action {
         queue: usize,
         verdict: Verdict,
     },
+    /// Uses one of the SQS queues, which have topics of their own.
+    Sqs(sqs::Queue, sqs::Step),
     /// Replays a queue with the requests for share groups, by resetting or deleting its offsets.
     ReplayShare {
         queue: usize,

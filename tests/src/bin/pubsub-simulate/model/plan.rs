@@ -34,6 +34,7 @@ pub(crate) struct Setup {
     pub(crate) has_concurrent_clients: bool,
     /// Whether a second cluster mirrors the topics, and is promoted at the end.
     pub(crate) has_standby: bool,
+    pub(crate) has_sqs: bool,
 }
 
 impl Default for Setup {
@@ -53,6 +54,7 @@ impl Default for Setup {
             splits_packets: false,
             has_concurrent_clients: false,
             has_standby: false,
+            has_sqs: false,
         }
     }
 }

@@ -8,6 +8,7 @@ use super::mirroring::unmirrored_count;
 use super::operation::{Action, Ending, Operation, Protocol};
 use super::plan::{Plan, Setup};
 use super::record::Expected;
+use super::sqs;
 use super::state::{Queue, Topic};
 use super::transactions::Transaction;
 use super::volumes::Snapshot;
@@ -48,6 +49,7 @@ pub(super) struct Run {
     /// its queue.
     pub(super) receipts: BTreeSet<(usize, usize, String)>,
     pub(super) followers: Followers,
+    pub(super) sqs: sqs::Model,
     pub(super) restarts: usize,
     /// The topics that the service account may read.
     pub(super) granted: BTreeSet<usize>,
@@ -108,6 +110,7 @@ impl Run {
             transaction: Transaction::default(),
             receipts: BTreeSet::new(),
             followers: Followers::default(),
+            sqs: sqs::Model::default(),
             restarts: 0,
             granted: BTreeSet::new(),
             snapshot: None,
@@ -127,6 +130,11 @@ impl Run {
                 .await?;
             self.create_queue(topic, 0).await?;
             self.create_queue(topic, 1).await?;
+        }
+
+        self.authorize_sqs().await?;
+        for queue in self.sqs_queues() {
+            self.create_sqs_queue(queue).await?;
         }
         Ok(())
     }
@@ -261,6 +269,7 @@ impl Run {
                 pick,
             } => self.ack_one(topic, queue, verdict, pick).await,
             Action::Share { queue, verdict } => self.share(topic, queue, verdict).await,
+            Action::Sqs(queue, ref step) => self.sqs_step(queue, step).await,
             Action::ReplayShare { queue, deletes } => {
                 self.replay_share(topic, queue, deletes).await
             }
@@ -352,6 +361,7 @@ impl Run {
             self.check_lag(topic).await?;
             self.read_filtered(topic).await?;
         }
+        self.drain_sqs().await?;
         self.follow_selector().await?;
         self.read_all().await
     }

@@ -4,6 +4,7 @@
 use super::faults::{Congestion, Fault};
 use super::operation::Ending;
 use super::run::{Run, TOPICS};
+use super::sqs;
 use super::state::Topic;
 use super::transactions::Transaction;
 use anyhow::Result;
@@ -19,6 +20,7 @@ use std::os::unix::fs::FileExt;
 pub(super) struct Snapshot {
     topics: [Topic; 2 * TOPICS],
     granted: BTreeSet<usize>,
+    sqs: sqs::Model,
 }
 
 pub(super) fn storage_key(number: u8) -> String {
@@ -124,12 +126,18 @@ impl Run {
         self.snapshot = Some(Snapshot {
             topics: self.topics.clone(),
             granted: self.granted.clone(),
+            sqs: self.sqs.clone(),
         });
         Ok(())
     }
 
     pub(super) async fn roll_back(&mut self) -> Result<()> {
-        let Some(Snapshot { topics, granted }) = self.snapshot.take() else {
+        let Some(Snapshot {
+            topics,
+            granted,
+            sqs,
+        }) = self.snapshot.take()
+        else {
             return Ok(());
         };
         self.caller.faults.calm().await;
@@ -142,6 +150,7 @@ impl Run {
         self.followers.roll_back(&self.topics, &topics);
         self.topics = topics;
         self.granted = granted;
+        self.sqs = sqs;
         self.transaction = Transaction::default();
         self.receipts.clear();
         self.is_rolled_back |= self.is_mirrored;

@@ -8,6 +8,7 @@ use super::faults::Fault;
 use super::operation::{Action, Operation, Protocol, Verdict};
 use super::plan::{Plan, Setup};
 use super::record::{Payload, Sample};
+use super::sqs::{Queue, Step};
 use pubsub_tests::simulation::{Failure, FileCall};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -40,6 +41,7 @@ const USES: &[Feature] = &[
     LARGE_RECORDS,
     GRANTS,
     VALUES,
+    SQS,
 ];
 /// What operators and machines do meanwhile. A seed enables one to three of these too.
 const CHANGES: &[Feature] = &[
@@ -394,6 +396,75 @@ const VALUES: Feature = Feature {
     ],
 };
 
+const SQS: Feature = Feature {
+    weight: 3,
+    enable: |c| c.setup.has_sqs = true,
+    phrases: &[
+        |c| {
+            let (delete, again) = (c.pick(), c.pick());
+            let steps = [
+                Step::Delete { pick: delete },
+                Step::Receive,
+                Step::Delete { pick: again },
+            ];
+            after_receive(c, steps)
+        },
+        |c| {
+            let (hold, release) = (c.pick(), c.pick());
+            let steps = [
+                Step::Hold { pick: hold },
+                Step::Receive,
+                Step::Release { pick: release },
+            ];
+            after_receive(c, steps)
+        },
+        |c| after_receive(c, [Step::Repeat, Step::Receive, Step::Receive]),
+        |c| {
+            let step = if c.rng.random() {
+                Step::Purge
+            } else {
+                Step::Recreate
+            };
+            after_receive(c, [step, Step::Repeat, Step::Receive])
+        },
+        |c| {
+            let receive = c.on(Action::Sqs(Queue::Standard, Step::Receive));
+            let timeout = c.on(Action::Wait { ms: 2_500 });
+            let mut operations = vec![
+                send_to(c, Queue::Standard),
+                receive.clone(),
+                timeout.clone(),
+            ];
+            operations.extend([receive, c.disruption(), timeout]);
+
+            let last = match c.rng.random() {
+                true => Step::Redrive,
+                false => Step::Delete { pick: c.pick() },
+            };
+            operations.extend([Step::Receive, last].map(|it| c.on(Action::Sqs(Queue::Failed, it))));
+            operations
+        },
+    ],
+};
+
+fn send_to(c: &mut Choices, queue: Queue) -> Operation {
+    let count = c.rng.random_range(1..=4);
+    let step = Step::Send {
+        groups: (0..count).map(|_| c.rng.random_range(0..3)).collect(),
+        delay_seconds: c.one_of(&[0, 0, 1, 5]),
+    };
+    c.on(Action::Sqs(queue, step))
+}
+
+/// Sends and receives messages, and then takes the steps with a disruption among them.
+fn after_receive(c: &mut Choices, steps: [Step; 3]) -> Vec<Operation> {
+    let queue = c.one_of(&[Queue::Standard, Queue::Fifo]);
+    let mut operations = vec![send_to(c, queue), c.on(Action::Sqs(queue, Step::Receive))];
+    operations.extend(steps.map(|step| c.on(Action::Sqs(queue, step))));
+    operations.insert(c.rng.random_range(1..operations.len()), c.disruption());
+    operations
+}
+
 const TOPICS: Feature = Feature {
     weight: 3,
     enable: |c| c.disruptions.push(Choices::recreate),
@@ -719,7 +790,7 @@ pub(crate) fn tours() -> Vec<Plan> {
             RETENTION,
             TOPICS,
         ],
-        &[SHARE_GROUPS, QUEUES, DEAD_LETTERS, GRANTS, MIRRORING],
+        &[SHARE_GROUPS, QUEUES, DEAD_LETTERS, GRANTS, MIRRORING, SQS],
         &[RECORDS, REPLICAS, DRAINS, VALUES],
     ];
     let tour = |features: &[Feature]| {
