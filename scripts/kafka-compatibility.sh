@@ -13,30 +13,16 @@
 set -euo pipefail
 
 root=$(cd "$(dirname "$0")/.." && pwd)
+# shellcheck source=installed.sh
+source "$root/scripts/installed.sh"
 sources=$root/tests/kafka
-cache=${PUBSUB_CLIENTS_CACHE:-$HOME/.cache/pubsub/clients}
 pom=$sources/differential/pom.xml
 mode=${1:-differential}
 pattern=${2:-}
-maven_plugin=org.apache.maven.plugins:maven-dependency-plugin:3.11.0
 
 fail() {
     printf 'kafka-compatibility: %s\n' "$*" >&2
     exit 1
-}
-
-# Prints a directory that an installer has filled. The name depends on the installer's input, so that each input is installed once
-# and several checkouts can share the cache.
-installed() {
-    local installer=$1 directory
-    directory=$cache/kafka-compatibility/$1-$({ declare -f "$installer" && cat "${@:2}" </dev/null; } | cksum | cut -d ' ' -f 1)
-    if [ ! -e "$directory/complete" ]; then
-        rm -rf "$directory"
-        mkdir -p "$directory"
-        "$installer" "$directory" >&2 || fail "could not install $installer"
-        touch "$directory/complete"
-    fi
-    printf '%s\n' "$directory"
 }
 
 maven() {

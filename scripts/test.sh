@@ -73,7 +73,7 @@ check_prerequisites() {
     fi
     cat <<'TEXT'
 The first run downloads these into ~/.cache/pubsub:
-  from PyPI           pytest, mypy, ruff, Kafka clients and the libraries in tests/constraints.txt
+  from PyPI           pytest, mypy, ruff, Kafka clients, boto3, moto and the libraries in tests/constraints.txt
   from npm            TypeScript, Biome, Playwright, Kafka clients, OpenTelemetry and an OIDC provider
   from Maven Central  Kafka's Java client
   from conda-forge    Garage (an S3 server), cargo-deny and shellcheck
@@ -169,6 +169,7 @@ extra_stages() {
     stage object-storage process_tests 0 real "${s3_tests[@]}"
     stage clients scripts/clients.sh
     stage kafka scripts/kafka-compatibility.sh differential
+    stage sqs scripts/sqs.sh
     stage console scripts/console.sh
     stage examples scripts/examples.sh
     join_background

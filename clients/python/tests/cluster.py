@@ -69,8 +69,11 @@ def eventually(what: str, check: Callable[[], Optional[T]], deadline: float = 30
 class Cluster:
     """Discovery and some brokers, with ids from 1."""
 
-    def __init__(self, brokers: int = 3, advertised: Optional[str] = None, auth: str = "off") -> None:
+    def __init__(
+        self, brokers: int = 3, advertised: Optional[str] = None, auth: str = "off", **environment: str
+    ) -> None:
         self._auth = auth
+        self._environment = environment
         #: The address that brokers advertise in place of their own, as they do behind a tunnel.
         self._advertised = advertised
         self.directory = Path(tempfile.mkdtemp(prefix="pubsub-python-"))
@@ -156,7 +159,7 @@ class Cluster:
             "PUBSUB_KAFKA_OUTSIDE_ADVERTISED": self.one_address,
             "PUBSUB_DATA_DIR": str(self.directory / f"broker-{number}"),
         }
-        self._start(f"broker-{number}", "run-broker", environment)
+        self._start(f"broker-{number}", "run-broker", {**environment, **self._environment})
 
     def kill(self, number: int) -> None:
         """Kill a broker at once (SIGKILL)."""
