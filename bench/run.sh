@@ -13,6 +13,7 @@
 #   readers          What many waiting readers cost publishers (READERS=200, SECONDS_EACH=60)
 #   idle-partitions  What idle partitions cost (PARTITIONS=30000, SECONDS_EACH=10)
 #   catch-up         What a broker that catches up costs publishers (SECONDS_EACH=10)
+#   sqs-rate         Whether the SQS API moves 0.7 times as many jobs as /publish and /take (ARGS="--rounds 7")
 #   noisy-tenant     Whether a tenant at ten times its quota at most doubles another's publish p99 (ARGS="--rounds 5")
 set -euo pipefail
 
@@ -32,9 +33,9 @@ mirror | storage-scale | key-lookup | validation)
     program=$(release_program)
     PUBSUB_PROGRAM=$program PYTHONDONTWRITEBYTECODE=1 "bench/scripts/$name.py" "${@:2}"
     ;;
-noisy-tenant)
+noisy-tenant | sqs-rate)
     program=$(release_program)
-    cargo run --release -p pubsub-tests --bin pubsub-noisy-tenant -- --program "$program" "${@:2}"
+    cargo run --release -p pubsub-tests --bin "pubsub-$name" -- --program "$program" "${@:2}"
     ;;
 *) sed -n '2,/^set/s/^# \{0,1\}//p' bench/run.sh >&2 && exit 2 ;;
 esac

@@ -1,0 +1,187 @@
+//! Compares the jobs per second of the SQS API with those of `/publish` and `/take`.
+//!
+//! Three brokers run with authentication. Each client sends ten jobs, receives up to ten, and
+//! finishes them. `/take` finishes the previous jobs too, so SQS needs three requests for its two.
+
+#![allow(clippy::print_stdout, reason = "the figures are its output")]
+
+use anyhow::{Result, ensure};
+use clap::Parser;
+use pubsub_core::access::Subject;
+use pubsub_tests::cluster::await_condition::within;
+use pubsub_tests::cluster::{Cluster, Settings};
+use pubsub_tests::http::{Content, Http, items};
+use pubsub_tests::quotas::{settings, token_of};
+use pubsub_tests::sqs::{ENVIRONMENT, Key, sha256};
+use serde_json::{Value, json};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+use tokio::task::JoinSet;
+
+const TOKEN: &str = "pst_of_the_benchmark";
+const BATCH: usize = 10;
+const JOB_BYTES: usize = 100;
+const MEASUREMENT: Duration = Duration::from_secs(3);
+const RATIO_MIN: f64 = 0.7;
+
+/// Checks that the SQS API moves at least 0.7 times as many jobs as `/publish` and `/take`.
+#[derive(Debug, Parser)]
+struct Args {
+    /// The `pubsub` program that runs the brokers.
+    #[arg(long)]
+    program: PathBuf,
+    /// The number of rounds. Each measures both APIs.
+    #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// The number of concurrent clients, which are spread over the brokers.
+    #[arg(long, default_value_t = 48)]
+    clients: usize,
+}
+
+#[derive(Clone)]
+struct Client {
+    http: Http,
+    url: String,
+    key: Key,
+    queue: String,
+}
+
+impl Client {
+    async fn send(&self, method: &str, path: &str, content: Content) -> Result<Value> {
+        let url = format!("{}{path}", self.url);
+        let response = self.http.send(method, &url, content).await?;
+        ensure!(response.status == 200, "{response}");
+        Ok(response.json())
+    }
+
+    async fn post(&self, path: &str, body: &Value) -> Result<Value> {
+        self.send("POST", path, bearing(TOKEN, body)).await
+    }
+
+    async fn sqs(&self, action: &str, mut input: Value) -> Result<Value> {
+        input["QueueUrl"] = self.queue.as_str().into();
+        let content = self.key.sign(&self.url, action, &input);
+        let output = self.send("POST", "/", content).await?;
+        ensure!(items(&output["Failed"]).is_empty(), "{output}");
+        Ok(output)
+    }
+
+    /// Returns the number of finished jobs.
+    async fn run_native(self, until: Instant) -> Result<usize> {
+        let path = format!("/topics/{}/publish", self.queue);
+        let batch = json!({"records": vec![json!({"value": "x".repeat(JOB_BYTES)}); BATCH]});
+        let mut take = json!({"topic": self.queue, "group_id": self.queue, "done": []});
+        (take["max_records"], take["timeout_ms"]) = (BATCH.into(), 1_000.into());
+
+        let mut finished = 0;
+        while Instant::now() < until {
+            self.post(&path, &batch).await?;
+            let taken = self.post("/take", &take).await?;
+            let receipts = items(&taken["records"]).iter().map(|it| &it["receipt"]);
+            finished += receipts.len();
+            take["done"] = receipts.cloned().collect();
+        }
+        Ok(finished)
+    }
+
+    async fn run_sqs(self, until: Instant) -> Result<usize> {
+        let entry = |id: usize| json!({"Id": id.to_string(), "MessageBody": "x".repeat(JOB_BYTES)});
+        let batch = json!({"Entries": Vec::from_iter((0..BATCH).map(entry))});
+        let receive = json!({"MaxNumberOfMessages": BATCH, "WaitTimeSeconds": 1});
+        let deletion =
+            |it: &Value| json!({"Id": it["MessageId"], "ReceiptHandle": it["ReceiptHandle"]});
+
+        let mut finished = 0;
+        while Instant::now() < until {
+            self.sqs("SendMessageBatch", batch.clone()).await?;
+            let received = self.sqs("ReceiveMessage", receive.clone()).await?;
+            let entries = Vec::from_iter(items(&received["Messages"]).iter().map(deletion));
+            finished += entries.len();
+            if !entries.is_empty() {
+                self.sqs("DeleteMessageBatch", json!({"Entries": entries}))
+                    .await?;
+            }
+        }
+        Ok(finished)
+    }
+}
+
+fn bearing(token: &str, body: &Value) -> Content {
+    Content::json(body.to_string()).with("authorization", &format!("Bearer {token}"))
+}
+
+/// Returns one client for each broker.
+async fn authorize(cluster: &Cluster) -> Result<Vec<Client>> {
+    let grant = json!({
+        "tokens": [{"sha256": sha256(TOKEN)}],
+        "topics": ["*"],
+        "groups": ["*"],
+        "allow": ["publish", "read", "manage"],
+    });
+    let grant = bearing(&token_of(Subject::Administrator), &grant);
+    let url = format!("{}/admin/grants/benchmark", cluster.url(1));
+    let response = Http::new().send("PUT", &url, grant).await?;
+    ensure!(response.status < 300, "{response}");
+
+    let mut clients = Vec::new();
+    for url in cluster.urls() {
+        let mut client = Client {
+            http: Http::new(),
+            url,
+            key: Key::default(),
+            queue: String::new(),
+        };
+        let fetch = async || client.post("/session/sqs", &json!({})).await;
+        client.key = Key::of(&within("the grant applies", Duration::from_secs(30), fetch).await?);
+        clients.push(client);
+    }
+    Ok(clients)
+}
+
+/// Returns the jobs per second in a new queue.
+async fn measure(brokers: &[Client], count: usize, uses_sqs: bool, queue: &str) -> Result<f64> {
+    brokers[0]
+        .sqs("CreateQueue", json!({"QueueName": queue}))
+        .await?;
+
+    let started = Instant::now();
+    let mut running = JoinSet::new();
+    for mut client in brokers.iter().cycle().take(count).cloned() {
+        queue.clone_into(&mut client.queue);
+        match uses_sqs {
+            true => running.spawn(client.run_sqs(started + MEASUREMENT)),
+            false => running.spawn(client.run_native(started + MEASUREMENT)),
+        };
+    }
+    let finished: Result<usize> = running.join_all().await.into_iter().sum();
+    Ok(f64::from(u32::try_from(finished?)?) / started.elapsed().as_secs_f64())
+}
+
+#[tokio::main]
+async fn main() -> Result<ExitCode> {
+    let args = Args::parse();
+    let mut settings = Settings {
+        program: Some(std::path::absolute(args.program)?),
+        discovery: false,
+        static_peers: true,
+        ..settings()
+    };
+    let variables = ENVIRONMENT.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    settings.environment.extend(variables);
+    let cluster = Cluster::ready(settings).await;
+    let brokers = authorize(&cluster).await?;
+
+    let mut ratios = Vec::new();
+    for round in 1..=args.rounds {
+        let native = measure(&brokers, args.clients, false, &format!("native-{round}")).await?;
+        let sqs = measure(&brokers, args.clients, true, &format!("sqs-{round}")).await?;
+        println!("round {round}: {native:.0} jobs/s with /take, {sqs:.0} with SQS");
+        ratios.push(sqs / native);
+    }
+
+    ratios.sort_by(f64::total_cmp);
+    let median = ratios[ratios.len() / 2];
+    println!("median ratio: {median:.2}; required: {RATIO_MIN}");
+    Ok(ExitCode::from(u8::from(median < RATIO_MIN)))
+}
