@@ -68,7 +68,7 @@ enum TokenCommand {
     )]
     EndUser(Box<EndUserArgs>),
     /// Print the credentials with which an SQS client acts as your token, which must be from `pubsub token new`
-    #[command(after_help = "Example:\n  export $(PUBSUB_TOKEN=pst_... pubsub token sqs)")]
+    #[command(after_help = "Example:\n  PUBSUB_TOKEN=pst_... pubsub token sqs > aws.env")]
     Sqs(Box<SqsArgs>),
 }
 
