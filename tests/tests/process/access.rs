@@ -566,6 +566,7 @@ const OPEN: &[&str] = &[
 const KNOWN: &[&str] = &[
     "GET /session",
     "POST /session",
+    "POST /session/sqs",
     "GET /admin/leader",
     "GET /admin/brokers",
     "GET /groups",

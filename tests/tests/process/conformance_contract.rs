@@ -188,6 +188,11 @@ const RECOVER: &str = "POST /admin/brokers/{broker}/recover";
 /// Kafka client. Each entry names the file and the test in which the operation succeeds.
 const DONE_ELSEWHERE: &[(&str, &str, &str)] = &[
     (
+        "POST /session/sqs",
+        "tests/tests/combined/matrix/sqs.rs",
+        "every_sqs_action_needs_exactly_its_grants",
+    ),
+    (
         "POST /admin/rebalance",
         "tests/tests/process/rebalance.rs",
         "three_brokers_become_five_and_three_again_without_losing_a_record",
@@ -1749,6 +1754,7 @@ impl World {
             case("GET /session", "200", "/session?topic=a&to=publish"),
             case("GET /session", "VALIDATION_FAILED", "/session?to=write"),
             case("POST /session", "200", "/session"),
+            case("POST /session/sqs", "UNSUPPORTED", "/session/sqs"),
             case("GET /metadata", "200", "/metadata"),
             case("GET /stats", "200", "/stats"),
             case("GET /metrics", "200", "/metrics?format=json"),
@@ -2147,13 +2153,14 @@ async fn a_broker_without_a_cluster_refuses_everything_for_certain() {
     .await;
     // Select the operations that must fail while the broker has not joined a cluster. Leave out the
     // two recovery operations, because they are designed to work on a broker that cannot join its
-    // cluster.
+    // cluster. SQS credentials need the cluster only if authentication is on.
     let needs_one = |operation: &&Operation| {
         operation
             .errors()
             .contains(&(503, ProblemCode::Unavailable))
             && !operation.path.ends_with("/found-anew")
             && !operation.path.ends_with("/recover")
+            && operation.path != "/session/sqs"
     };
     let asked = operations.iter().filter(needs_one);
     let answers = join_all(asked.map(async |operation| {

@@ -64,7 +64,7 @@ impl Subscriber {
             owned.is_none_or(|owned| of_topic(owned, topic).next().is_some())
         };
         self.deleted
-            .retain(|topic, until| now < *until && is_owned(*topic));
+            .retain(|topic, until| now < *until && is_owned(*topic) && !wanted.contains_key(topic));
 
         if self.subscription == heartbeat.subscription {
             let gone = self.told.keys().filter(|it| !wanted.contains_key(it));

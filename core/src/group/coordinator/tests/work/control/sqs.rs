@@ -24,6 +24,7 @@ impl Shop {
 #[test]
 fn an_old_receipt_deletes_a_job_for_good() {
     let mut shop = shop(&[None]);
+    shop.set(r#"{"ordered": false}"#);
     let [first, second] = shop.deliver_twice();
     shop.restart();
     shop.delete(first);
