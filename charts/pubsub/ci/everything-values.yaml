@@ -101,7 +101,7 @@ metrics:
     enabled: true
 sqs:
   enabled: true
-  existingSecret: sqs-keys
+  existingSecret: keys
 kafka:
   enabled: true
   fetchFromZone: true

@@ -1955,6 +1955,11 @@ spec:
             - {name: PUBSUB_KAFKA_NUM_PARTITIONS, value: "3"}
             - {name: PUBSUB_KAFKA_OUTSIDE_PORT, value: "9095"}
             - {name: PUBSUB_KAFKA_OUTSIDE_ADVERTISED, value: "kafka.example.com:30095"}
+            - {name: PUBSUB_SQS, value: "true"}
+            - name: PUBSUB_SQS_SECRET
+              valueFrom: {secretKeyRef: {name: keys, key: sqs-secret}}
+            - name: PUBSUB_SQS_SECRET_OTHER
+              valueFrom: {secretKeyRef: {name: keys, key: sqs-secret-other, optional: true}}
             - name: PUBSUB_CLUSTER_SECRET
               value: ""
               valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}

@@ -4,8 +4,7 @@
 //! start at 0 (P1). To distinguish them, a producer id begins with the number of topics that had
 //! been deleted when it was issued.
 
-use super::{PartitionEntry, TopicEntry};
-use crate::ids::{LeaderEpoch, TopicName};
+use crate::ids::TopicName;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 
@@ -24,9 +23,6 @@ pub struct Deletions {
     count: u64,
     /// The hashes of the topics' names, newest first.
     names: VecDeque<u64>,
-    /// The highest leader epoch of any deleted partition.
-    #[serde(default)]
-    leader_epoch: u32,
 }
 
 impl Deletions {
@@ -34,26 +30,10 @@ impl Deletions {
         self.count == 0
     }
 
-    pub(super) fn add(&mut self, topic: &TopicEntry) {
-        let epochs = topic.partitions.iter().map(|it| it.leader_epoch.0);
-        self.leader_epoch = epochs.fold(self.leader_epoch, Ord::max);
-        self.add_name(&topic.name);
-    }
-
-    fn add_name(&mut self, name: &TopicName) {
+    pub(super) fn add(&mut self, name: &TopicName) {
         self.count += 1;
         self.names.push_front(hash(name));
         self.names.truncate(NAMES_MAX);
-    }
-
-    /// Starts the new partitions of a recreated topic above the old topic's leader epochs. Otherwise
-    /// librdkafka takes their metadata for outdated, and never finds their leaders.
-    pub(in crate::control) fn continue_epochs(&self, name: &TopicName, new: &mut [PartitionEntry]) {
-        if self.names.contains(&hash(name)) {
-            for partition in new {
-                partition.leader_epoch = LeaderEpoch(self.leader_epoch + 1);
-            }
-        }
     }
 
     /// Returns the id for a new producer.
@@ -89,10 +69,10 @@ mod tests {
                 ..Deletions::default()
             };
             let before = deletions.producer_id(u64::MAX);
-            deletions.add_name(&orders);
+            deletions.add(&orders);
             let after = deletions.producer_id(u64::MAX);
             let lagging = deletions.clone();
-            deletions.add_name(&other);
+            deletions.add(&other);
 
             assert!(i64::try_from(before).is_ok());
             assert!(deletions.has_since(before, &orders));
@@ -100,7 +80,7 @@ mod tests {
             assert!(!lagging.has_since(before, &other));
             assert!(!lagging.has_since(deletions.producer_id(0), &orders));
 
-            (0..NAMES_MAX).for_each(|_| deletions.add_name(&other));
+            (0..NAMES_MAX).for_each(|_| deletions.add(&other));
             assert!(!deletions.has_since(before, &orders));
         }
     }
