@@ -302,7 +302,7 @@ impl Image {
             }
             Op::DeleteTopic { id } => {
                 if self.has(Feature::DeletedNames) {
-                    Arc::make_mut(&mut self.deletions).add(self.topics.get(id)?);
+                    Arc::make_mut(&mut self.deletions).add(&self.topics.get(id)?.name);
                 }
                 self.topics.remove(*id)?;
                 self.tombstones.insert(*id, self.at.version);

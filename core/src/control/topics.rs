@@ -104,7 +104,7 @@ pub(super) fn create(
         check_leader(image, leader)?;
     }
 
-    let mut partitions = if extras.replicas.is_empty() {
+    let partitions = if extras.replicas.is_empty() {
         // The requested leader applies only to partition 0.
         (0..count)
             .map(|index| load.place(index, config, leader.filter(|_| index == 0)))
@@ -112,7 +112,6 @@ pub(super) fn create(
     } else {
         load.assign(image, config, count, &extras.replicas)?
     };
-    image.deletions.continue_epochs(name, &mut partitions);
 
     let entry = Arc::new(TopicEntry {
         name: name.clone(),
@@ -287,7 +286,7 @@ pub(super) fn alter(
         if count > present {
             check_partition_quota(image, name.as_str(), count - present)?;
             let mut load = Load::of(image);
-            let mut partitions = if extras.replicas.is_empty() {
+            let partitions = if extras.replicas.is_empty() {
                 load.enough_for_new(&wanted)?;
                 (present..count)
                     .map(|index| load.place(index, &wanted, None))
@@ -295,7 +294,6 @@ pub(super) fn alter(
             } else {
                 load.assign(image, &wanted, count - present, &extras.replicas)?
             };
-            image.deletions.continue_epochs(name, &mut partitions);
             ops.push(Op::AddPartitions {
                 id: topic,
                 partitions,
