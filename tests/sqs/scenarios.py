@@ -294,8 +294,9 @@ def fifo(it: Observer) -> None:
     it.see("no group", "send_message", url, MessageBody="x", MessageDeduplicationId="x")
     it.see("no deduplication id", "send_message", url, MessageBody="x", MessageGroupId="a")
     send("own delay", "a", "x", DelaySeconds=5)
-    first, second, _ = send("a1", "a", "a1"), send("a2", "a", "a2"), send("b1", "b", "b1")
-    it.note("ascending", int(first["SequenceNumber"]) < int(second["SequenceNumber"]))
+    first = send("a1", "a", "a1")
+    send("a2", "a", "a2")
+    send("b1", "b", "b1")
     it.note("duplicate has the same id", send("duplicate", "a", "a1")["MessageId"] == first["MessageId"])
     it.counts("deduplicated", url)
 

@@ -29,6 +29,13 @@ def test_concurrent_tags_are_all_stored(site: Deployment) -> None:
     assert site.sqs.list_queue_tags(QueueUrl=url)["Tags"] == dict.fromkeys(names, "")
 
 
+def test_sequence_numbers_ascend_also_as_text(site: Deployment) -> None:
+    url = site.create("numbered.fifo", ContentBasedDeduplication="true")
+    sent = [site.sqs.send_message(QueueUrl=url, MessageBody=str(index), MessageGroupId="a") for index in range(12)]
+    numbers = [it["SequenceNumber"] for it in sent]
+    assert numbers == sorted(set(numbers)) == sorted(numbers, key=int)
+
+
 def test_a_fifo_queue_refuses_a_delay_that_would_reorder_it(site: Deployment) -> None:
     url = site.create("patient.fifo", DelaySeconds=5)
     site.sqs.set_queue_attributes(QueueUrl=url, Attributes={"DelaySeconds": "6"})
