@@ -87,4 +87,5 @@ def test_a_busy_member_that_commits_automatically_reads_a_recreated_topic_from_i
         group.call("DELETE", f"/admin/topics/{group.name}")
         group.call("POST", "/admin/topics", params={"name": group.name, "wait": "ready"})
         publish(2)
-        assert eventually("a new record arrives", next_offset) == 0
+        # Until the revocation reaches it, the member may read on from its old position.
+        eventually("the first new record arrives", lambda: next_offset() == 0 or None)
