@@ -302,7 +302,8 @@ impl Image {
             }
             Op::DeleteTopic { id } => {
                 if self.has(Feature::DeletedNames) {
-                    Arc::make_mut(&mut self.deletions).add(&self.topics.get(id)?.name);
+                    let topic = self.topics.get(id)?;
+                    Arc::make_mut(&mut self.deletions).add(&topic.name, &topic.partitions);
                 }
                 self.topics.remove(*id)?;
                 self.tombstones.insert(*id, self.at.version);
@@ -355,6 +356,12 @@ impl Image {
     /// Returns the existing topic with that name.
     pub fn topic_by_name(&self, name: &TopicName) -> Option<(TopicId, &Arc<TopicEntry>)> {
         self.topics.named(name)
+    }
+
+    /// Returns whether a topic has replaced one of the same name since a Kafka producer got its id.
+    pub fn was_recreated_since(&self, producer_id: u64, topic: TopicId) -> bool {
+        let topic = self.topics.get(&topic);
+        topic.is_some_and(|topic| self.deletions.has_since(producer_id, &topic.name))
     }
 
     /// Returns the approximate size of the image's JSON, in bytes.

@@ -104,7 +104,7 @@ pub(super) fn create(
         check_leader(image, leader)?;
     }
 
-    let partitions = if extras.replicas.is_empty() {
+    let mut partitions = if extras.replicas.is_empty() {
         // The requested leader applies only to partition 0.
         (0..count)
             .map(|index| load.place(index, config, leader.filter(|_| index == 0)))
@@ -112,6 +112,7 @@ pub(super) fn create(
     } else {
         load.assign(image, config, count, &extras.replicas)?
     };
+    image.deletions.continue_epochs(name, &mut partitions);
 
     let entry = Arc::new(TopicEntry {
         name: name.clone(),
@@ -286,7 +287,7 @@ pub(super) fn alter(
         if count > present {
             check_partition_quota(image, name.as_str(), count - present)?;
             let mut load = Load::of(image);
-            let partitions = if extras.replicas.is_empty() {
+            let mut partitions = if extras.replicas.is_empty() {
                 load.enough_for_new(&wanted)?;
                 (present..count)
                     .map(|index| load.place(index, &wanted, None))
@@ -294,6 +295,7 @@ pub(super) fn alter(
             } else {
                 load.assign(image, &wanted, count - present, &extras.replicas)?
             };
+            image.deletions.continue_epochs(name, &mut partitions);
             ops.push(Op::AddPartitions {
                 id: topic,
                 partitions,
@@ -1013,6 +1015,33 @@ mod tests {
                 serde_json::to_string(&image).unwrap().contains("grown"),
                 grown
             );
+        }
+    }
+
+    #[test]
+    fn a_recreated_topic_starts_at_the_highest_leader_epoch_of_the_deleted_one() {
+        let apply = |image: &Image, asked| done(image, &command(image, &asked).unwrap().ops);
+        let epochs = |image: &Image| -> Vec<u32> {
+            let partitions = image.topics.values().flat_map(|topic| &topic.partitions);
+            partitions.map(|it| it.leader_epoch.0).collect()
+        };
+
+        for highest in [1, 7] {
+            let image = Image {
+                feature_level: Feature::DeletedNames.level(),
+                ..fixture::image(1)
+            };
+            let mut ops = command(&image, &create(None, 2, false)).unwrap().ops;
+            for op in &mut ops {
+                if let Op::AddTopic { entry, .. } = op {
+                    Arc::make_mut(entry).partitions[1].leader_epoch = LeaderEpoch(highest);
+                }
+            }
+            let old = done(&image, &ops);
+            assert_eq!(epochs(&old), [1, highest]);
+
+            let new = apply(&apply(&old, delete(None, None)), create(None, 3, false));
+            assert_eq!(epochs(&new), [highest; 3]);
         }
     }
 

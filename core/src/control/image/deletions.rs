@@ -1,10 +1,11 @@
-//! Which Kafka producers may have written to a deleted topic.
+//! What running Kafka clients may remember of a deleted topic.
 //!
-//! Such a producer continues its sequence in a new topic of the same name, whereas any other must
-//! start at 0 (P1). To distinguish them, a producer id begins with the number of topics that had
-//! been deleted when it was issued.
+//! A producer that has written to it continues its sequence in a new topic of the same name, whereas
+//! any other must start at 0 (P1). To distinguish them, a producer id begins with the number of
+//! topics that had been deleted when it was issued.
 
-use crate::ids::TopicName;
+use super::PartitionEntry;
+use crate::ids::{LeaderEpoch, TopicName};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 
@@ -23,6 +24,9 @@ pub struct Deletions {
     count: u64,
     /// The hashes of the topics' names, newest first.
     names: VecDeque<u64>,
+    /// The highest leader epoch of each topic, in the order of `names`.
+    #[serde(default)]
+    leader_epochs: VecDeque<LeaderEpoch>,
 }
 
 impl Deletions {
@@ -30,10 +34,27 @@ impl Deletions {
         self.count == 0
     }
 
-    pub(super) fn add(&mut self, name: &TopicName) {
+    pub(super) fn add(&mut self, name: &TopicName, partitions: &[PartitionEntry]) {
+        let highest = partitions.iter().map(|it| it.leader_epoch).max();
         self.count += 1;
         self.names.push_front(hash(name));
         self.names.truncate(NAMES_MAX);
+        self.leader_epochs.push_front(highest.unwrap_or_default());
+        self.leader_epochs.truncate(NAMES_MAX);
+    }
+
+    /// Starts the new partitions of a recreated topic at the old topic's highest leader epoch.
+    ///
+    /// librdkafka takes a lower epoch for outdated metadata, and never finds the leaders. A higher
+    /// one would needlessly fence the clients that still have the old topic's metadata.
+    pub(in crate::control) fn continue_epochs(&self, name: &TopicName, new: &mut [PartitionEntry]) {
+        let name = hash(name);
+        let mut deleted = self.names.iter().zip(&self.leader_epochs);
+        if let Some((_, highest)) = deleted.find(|(it, _)| **it == name) {
+            for partition in new {
+                partition.leader_epoch = partition.leader_epoch.max(*highest);
+            }
+        }
     }
 
     /// Returns the id for a new producer.
@@ -69,10 +90,10 @@ mod tests {
                 ..Deletions::default()
             };
             let before = deletions.producer_id(u64::MAX);
-            deletions.add(&orders);
+            deletions.add(&orders, &[]);
             let after = deletions.producer_id(u64::MAX);
             let lagging = deletions.clone();
-            deletions.add(&other);
+            deletions.add(&other, &[]);
 
             assert!(i64::try_from(before).is_ok());
             assert!(deletions.has_since(before, &orders));
@@ -80,7 +101,7 @@ mod tests {
             assert!(!lagging.has_since(before, &other));
             assert!(!lagging.has_since(deletions.producer_id(0), &orders));
 
-            (0..NAMES_MAX).for_each(|_| deletions.add(&other));
+            (0..NAMES_MAX).for_each(|_| deletions.add(&other, &[]));
             assert!(!deletions.has_since(before, &orders));
         }
     }
