@@ -7,7 +7,8 @@ from contextlib import closing
 import httpx
 import pytest
 from cluster import eventually
-from confluent_kafka import Consumer
+from confluent_kafka import Consumer, Producer
+from kafka import KafkaProducer
 from sharing import PARTITIONS, Sharing
 from test_kafka import new_topic
 
@@ -68,6 +69,41 @@ def test_a_recreated_topic_is_read_from_its_start(group, settings):
         return (message is not None and not message.error() and message.offset() == 0) or None
 
     eventually("the first record arrives", first_record)
+
+
+def test_a_producer_finds_the_leader_of_a_recreated_topic_whose_leader_had_changed(cluster, group):
+    path = f"/admin/topics/{group.name}"
+    producer = Producer({"bootstrap.servers": cluster.kafka[0], "enable.idempotence": True, "message.timeout.ms": 30_000})
+    errors = []
+
+    def publish():
+        producer.produce(group.name, b"1", partition=0, on_delivery=lambda error, _: errors.append(error))
+        producer.flush()
+
+    for leader in (1, 2):
+        group.call("POST", f"{path}/elect", params={"partition": 0, "broker_id": leader})
+        publish()
+    group.call("DELETE", path)
+    group.call("POST", "/admin/topics", params={"name": group.name, "owner_id": 3, "wait": "ready"})
+    publish()
+    assert errors == [None] * 3
+
+
+def test_an_open_transaction_continues_in_a_recreated_topic(cluster, group):
+    def committed():
+        records = group.call("GET", f"/topics/{group.name}/records?from=earliest&partition=0")["records"]
+        return [record["value"] for record in records] or None
+
+    with closing(KafkaProducer(bootstrap_servers=cluster.kafka, transactional_id=group.name)) as producer:
+        producer.init_transactions()
+        producer.begin_transaction()
+        producer.send(group.name, b"old", partition=0).get(30)
+
+        group.call("DELETE", f"/admin/topics/{group.name}")
+        group.call("POST", "/admin/topics", params={"name": group.name, "wait": "ready"})
+        producer.send(group.name, b"new", partition=0).get(30)
+        producer.commit_transaction()
+    assert eventually("the transaction is readable", committed) == ["new"]
 
 
 def test_a_busy_member_that_commits_automatically_reads_a_recreated_topic_from_its_start(cluster, group):

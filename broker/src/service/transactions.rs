@@ -168,8 +168,7 @@ pub(crate) async fn verify_partitions(
 
     let mut verified: Verified = open.into_iter().map(|at| (at, None)).collect();
     if !new.is_empty() {
-        let participants = Participants::of_partitions(new.iter().copied());
-        let number = verify(service, id, by, participants).await?;
+        let number = verify_or_add_again(service, id, by, &new).await?;
         verified.extend(new.into_iter().map(|at| (at, Some(number))));
         confirmed.0 = claimed;
     }
@@ -228,6 +227,40 @@ async fn verify(
     // Always allow forwarding here. The client sent its write to the broker that serves the
     // partition or group, which is usually not the transaction's coordinator.
     transact(service, &id, request, true).await
+}
+
+/// Like [`verify`], but adds partitions whose topic has been recreated. A producer of version 1 adds
+/// a partition once, by name, so its transaction may hold only the deleted topic's partition.
+async fn verify_or_add_again(
+    service: &Service,
+    id: TransactionalId,
+    by: Transactor<'_>,
+    partitions: &[TopicPartition],
+) -> Result<TransactionNumber, GroupError> {
+    const NOT_ADDED: GroupError = GroupError::Transaction {
+        cause: TransactionError::InvalidState,
+    };
+    let all = Participants::of_partitions(partitions.iter().copied());
+    match verify(service, id.clone(), by, all).await {
+        Err(NOT_ADDED) => {}
+        verified => return verified,
+    }
+
+    let image = service.broker.image().ok_or(NOT_ADDED)?;
+    let (recreated, others): (Vec<_>, Vec<_>) = partitions
+        .iter()
+        .copied()
+        .partition(|at| image.was_recreated_since(by.producer.id, at.topic));
+    if recreated.is_empty() {
+        return Err(NOT_ADDED);
+    }
+
+    // Adding begins a transaction if none is open, and the batches do not belong to that one.
+    let open = verify(service, id.clone(), by, Participants::of_partitions(others)).await?;
+    let recreated = Participants::of_partitions(recreated);
+    let add = requests::add_participants(id.clone(), by.producer, recreated);
+    let added = transact(service, &id, add, true).await?;
+    (added == open).then_some(open).ok_or(NOT_ADDED)
 }
 
 fn require_coordinator(

@@ -236,10 +236,8 @@ impl Replicas {
         };
 
         let predates_topic = |producer_id| {
-            self.image.as_ref().is_some_and(|image| {
-                let topic = image.topics.get(&partition.topic);
-                topic.is_some_and(|topic| image.deletions.has_since(producer_id, &topic.name))
-            })
+            let image = self.image.as_ref();
+            image.is_some_and(|image| image.was_recreated_since(producer_id, partition.topic))
         };
 
         // Check for duplicates before checking `expected_offset`. The retry of a stored append must
