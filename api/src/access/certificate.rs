@@ -52,6 +52,13 @@ pub(super) fn names_fault(patterns: &[String]) -> Option<String> {
         return Some(fault);
     }
 
+    // Java's keytool prints this name.
+    if let Some(pattern) = patterns.iter().find(|it| it.contains("EMAILADDRESS=")) {
+        return Some(format!(
+            "{pattern:?} must have EMAIL= in place of EMAILADDRESS="
+        ));
+    }
+
     // Kafka's ACLs put this before a subject.
     let is_valid = |it: &str| !it.starts_with("User:") && (is_uri(it) || is_subject(it));
     let pattern = patterns.iter().find(|it| !is_valid(it))?;
@@ -86,6 +93,7 @@ mod tests {
             "CN=a, O=b",
             "/CN=a",
             "User:CN=a",
+            "EMAILADDRESS=a@b,CN=shop",
         ] {
             assert!(names_fault(&[invalid.to_owned()]).is_some(), "{invalid}");
         }

@@ -122,6 +122,12 @@ def test_a_grant_takes_the_principal_of_a_kafka_acl(cluster):
     assert b'"value":"one"' in subprocess.check_output(cluster.curl(holder, "/topics/orders/records?from=0"))
 
 
+def test_a_grant_takes_a_subject_with_an_email_address(cluster):
+    holder = cluster.authority.issue("mailed", subject="/CN=mailed/emailAddress=ops@shop.test")
+    cluster.grant("mailed", "EMAIL=ops@shop.test,CN=mailed")
+    assert b'"value":"one"' in subprocess.check_output(cluster.curl(holder, "/topics/orders/records?from=0"))
+
+
 def test_a_mirror_presents_a_certificate_without_extensions(cluster):
     cluster.grant("mirror", "CN=mirror,O=Shop")
     holder = cluster.authority.issue("mirror")
