@@ -490,7 +490,9 @@ async fn secret_and_certificate_are_made_once_where_the_cluster_answers_and_fina
  {
     let place = TestNamespace::new("made").await;
     let made = || {
-        let objects = place.upgrade("pubsub", "tls.enabled=true").unwrap();
+        let objects = place
+            .upgrade("pubsub", "tls.enabled=true,sqs.enabled=true")
+            .unwrap();
         let hook = objects
             .iter()
             .find(|object| object.annotation("helm.sh/hook") == Some("pre-delete"));
@@ -501,7 +503,11 @@ async fn secret_and_certificate_are_made_once_where_the_cluster_answers_and_fina
         secrets.map(|secret| secret.value).collect::<Vec<_>>()
     };
     let first = made();
-    assert_eq!(first.len(), 3, "cluster secret, certificate, CA");
+    assert_eq!(
+        first.len(),
+        4,
+        "cluster secret, SQS secret, certificate, CA"
+    );
     for secret in &first {
         place
             .server
