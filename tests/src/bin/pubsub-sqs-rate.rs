@@ -2,6 +2,7 @@
 //!
 //! Three brokers run with authentication. Each client sends ten jobs, receives up to ten, and
 //! finishes them. `/take` finishes the previous jobs too, so SQS needs three requests for its two.
+//! For comparison, a third measurement finishes the jobs with a separate `/ack`.
 
 #![allow(clippy::print_stdout, reason = "the figures are its output")]
 
@@ -31,12 +32,19 @@ struct Args {
     /// The `pubsub` program that runs the brokers.
     #[arg(long)]
     program: PathBuf,
-    /// The number of rounds. Each measures both APIs.
+    /// The number of rounds. Each measures every API.
     #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// The number of concurrent clients, which are spread over the brokers.
     #[arg(long, default_value_t = 48)]
     clients: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Api {
+    Take,
+    TakeAndAck,
+    Sqs,
 }
 
 #[derive(Clone)]
@@ -68,7 +76,7 @@ impl Client {
     }
 
     /// Returns the number of finished jobs.
-    async fn run_native(self, until: Instant) -> Result<usize> {
+    async fn run_native(self, api: Api, until: Instant) -> Result<usize> {
         let path = format!("/topics/{}/publish", self.queue);
         let batch = json!({"records": vec![json!({"value": "x".repeat(JOB_BYTES)}); BATCH]});
         let mut take = json!({"topic": self.queue, "group_id": self.queue, "done": []});
@@ -79,8 +87,14 @@ impl Client {
             self.post(&path, &batch).await?;
             let taken = self.post("/take", &take).await?;
             let receipts = items(&taken["records"]).iter().map(|it| &it["receipt"]);
-            finished += receipts.len();
-            take["done"] = receipts.cloned().collect();
+            let done = Vec::from_iter(receipts.cloned());
+            finished += done.len();
+            if api == Api::Take {
+                take["done"] = done.into();
+            } else if !done.is_empty() {
+                let ack = json!({"topic": self.queue, "group_id": self.queue, "done": done});
+                self.post("/ack", &ack).await?;
+            }
         }
         Ok(finished)
     }
@@ -140,7 +154,8 @@ async fn authorize(cluster: &Cluster) -> Result<Vec<Client>> {
 }
 
 /// Returns the jobs per second in a new queue.
-async fn measure(brokers: &[Client], count: usize, uses_sqs: bool, queue: &str) -> Result<f64> {
+async fn measure(brokers: &[Client], count: usize, api: Api, round: u32) -> Result<f64> {
+    let queue = format!("{api:?}-{round}");
     brokers[0]
         .sqs("CreateQueue", json!({"QueueName": queue}))
         .await?;
@@ -149,9 +164,11 @@ async fn measure(brokers: &[Client], count: usize, uses_sqs: bool, queue: &str) 
     let mut running = JoinSet::new();
     for mut client in brokers.iter().cycle().take(count).cloned() {
         queue.clone_into(&mut client.queue);
-        match uses_sqs {
-            true => running.spawn(client.run_sqs(started + MEASUREMENT)),
-            false => running.spawn(client.run_native(started + MEASUREMENT)),
+        match api {
+            Api::Sqs => running.spawn(client.run_sqs(started + MEASUREMENT)),
+            Api::Take | Api::TakeAndAck => {
+                running.spawn(client.run_native(api, started + MEASUREMENT))
+            }
         };
     }
     let finished: Result<usize> = running.join_all().await.into_iter().sum();
@@ -172,16 +189,25 @@ async fn main() -> Result<ExitCode> {
     let cluster = Cluster::ready(settings).await;
     let brokers = authorize(&cluster).await?;
 
-    let mut ratios = Vec::new();
+    let (mut to_take, mut to_ack) = (Vec::new(), Vec::new());
     for round in 1..=args.rounds {
-        let native = measure(&brokers, args.clients, false, &format!("native-{round}")).await?;
-        let sqs = measure(&brokers, args.clients, true, &format!("sqs-{round}")).await?;
-        println!("round {round}: {native:.0} jobs/s with /take, {sqs:.0} with SQS");
-        ratios.push(sqs / native);
+        let take = measure(&brokers, args.clients, Api::Take, round).await?;
+        let ack = measure(&brokers, args.clients, Api::TakeAndAck, round).await?;
+        let sqs = measure(&brokers, args.clients, Api::Sqs, round).await?;
+        println!(
+            "round {round}: {take:.0} jobs/s with /take, {ack:.0} with /ack too, {sqs:.0} with SQS"
+        );
+        to_take.push(sqs / take);
+        to_ack.push(sqs / ack);
     }
 
+    let (to_take, to_ack) = (median(to_take), median(to_ack));
+    println!("median ratio to /take: {to_take:.2}; required: {RATIO_MIN}");
+    println!("median ratio to /take with /ack: {to_ack:.2}");
+    Ok(ExitCode::from(u8::from(to_take < RATIO_MIN)))
+}
+
+fn median(mut ratios: Vec<f64>) -> f64 {
     ratios.sort_by(f64::total_cmp);
-    let median = ratios[ratios.len() / 2];
-    println!("median ratio: {median:.2}; required: {RATIO_MIN}");
-    Ok(ExitCode::from(u8::from(median < RATIO_MIN)))
+    ratios[ratios.len() / 2]
 }
