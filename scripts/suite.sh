@@ -5,6 +5,7 @@
 #   client-compatibility  Released Python and JavaScript clients against these brokers, and the reverse
 #   console               The console's types, and the console in a real browser
 #   sqs                   The SQS API through boto3, beside moto
+#   guides                The programs of the guides: Django, an outbox, Spring Boot and Go (NAME=part of a name)
 #   examples              The examples and `pubsub work --post`
 #   generated-clients     Go and TypeScript clients that are generated from the OpenAPI description
 #   kind-sequence         Changes and faults of managed brokers in a seeded order (SEED=1, STEPS=30, TOOL=helm or kubectl)
@@ -42,6 +43,7 @@ process_tests() {
 suite=${1:-}
 case $suite in
 clients | console | sqs | examples | generated-clients) "scripts/$suite.sh" ;;
+guides) scripts/guides.sh "${NAME:-}" ;;
 client-compatibility) scripts/clients.sh compatibility ;;
 kind-sequence) tests/kind/test.sh --quick "sequence::${TOOL:-}" ;;
 fuzz) SEED=${SEED:-1} EXAMPLES=${EXAMPLES:-50} scripts/fuzz.sh ;;

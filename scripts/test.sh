@@ -170,6 +170,7 @@ extra_stages() {
     stage clients scripts/clients.sh
     stage kafka scripts/kafka-compatibility.sh differential
     stage sqs scripts/sqs.sh
+    stage guides scripts/guides.sh 'django or outbox or table'
     stage console scripts/console.sh
     stage examples scripts/examples.sh
     join_background

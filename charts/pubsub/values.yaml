@@ -242,7 +242,7 @@ hooks:
   # Additional pod annotations.
   podAnnotations: {}
 
-# Teams that serve themselves. See `docs/guides/tenants-on-kubernetes.md` in the project.
+# Teams that serve themselves. See `docs/operations/tenants.md` in the project.
 tenancy:
   # Let Tenant objects turn namespaces into tenants. This gives the operator cluster-wide rights on Pubsub's resources, and adds them
   # to the roles admin, edit and view. Only one release in a Kubernetes cluster may enable it.

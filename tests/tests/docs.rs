@@ -1,5 +1,5 @@
-//! Tests the examples in the documentation. Every shell block in `docs/reference/api.md` and in the
-//! guides must behave as documented against real brokers.
+//! Tests the examples in the documentation. Every shell block in the reference of the HTTP API and
+//! in the guides must behave as documented against real brokers.
 //!
 //! A single bash process runs all `sh` blocks of a document in order, exactly as written. A `json`
 //! or `text` block directly after an `sh` block is the expected output of that block's last
@@ -297,7 +297,9 @@ fn check_shown(cluster: &Cluster, place: &str, language: &str, shown: &str, out:
 #[tokio::test]
 async fn every_line_of_the_description_of_the_api_works() {
     let cluster = Cluster::ready(Settings::default()).await;
-    run_document(&cluster, "docs/reference/api.md").await;
+    for page in ["topics", "publishing", "reading", "work-queues", "cluster"] {
+        run_document(&cluster, &format!("docs/reference/{page}.md")).await;
+    }
 }
 
 #[tokio::test]

@@ -21,13 +21,13 @@ before(async () => {
 });
 after(() => cluster?.close());
 
-/** Returns the JavaScript blocks of a document; a text block right behind one is what it prints. */
+/** Returns the JavaScript blocks after the quick start; a text block right behind one is what it prints. */
 function examples(text) {
   const found = [];
   let end = 0;
   for (const match of text.matchAll(/^```(\w+)\n([^]*?)^```$/gm)) {
     const [whole, language, body] = match;
-    if (language === 'js') {
+    if (language === 'js' && match.index > text.indexOf('\n## Publish\n')) {
       found.push({ line: text.slice(0, match.index).split('\n').length + 1, code: body, shown: '', isNew: text.endsWith(NEW, match.index) });
     } else if (language === 'text' && found.length > 0 && text.slice(end, match.index).trim() === '') {
       found.at(-1).shown = body;

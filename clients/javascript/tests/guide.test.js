@@ -1,4 +1,4 @@
-// docs/guides/javascript.md as a new user follows it: from an empty folder, against three real brokers.
+// The README's quick start as a new user follows it: from an empty folder, against three real brokers.
 
 import assert from 'node:assert/strict';
 import { spawn, spawnSync } from 'node:child_process';
@@ -57,7 +57,7 @@ function sharedBy(count) {
 }
 
 test('the guide leads to two programs, and readers that start at once share the work', options, async () => {
-  const guide = readFileSync(join(ROOT, 'docs/guides/javascript.md'), 'utf8');
+  const [guide] = readFileSync(join(ROOT, 'clients/javascript/README.md'), 'utf8').split('\n## Publish\n');
   const [[, install]] = guide.matchAll(/```sh\n([^]*?)```/g);
   run(install.replaceAll('~/pubsub', ROOT));
   const files = [...guide.matchAll(/`([\w.]+)`:\n\n```js\n([^]*?)```/g)];

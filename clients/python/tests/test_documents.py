@@ -26,11 +26,11 @@ class Example(NamedTuple):
 
 
 def examples(document: Path) -> list[Example]:
-    """Return the Python blocks of a document; a text block right behind one is what it prints."""
+    """Return the Python blocks after the quick start; a text block right behind one is what it prints."""
     text = document.read_text("utf-8")
     found: list[Example] = []
     end = 0
-    for match in _FENCE.finditer(text):
+    for match in _FENCE.finditer(text, text.index("\n## Publish\n")):
         language, body = match.groups()
         if language == "python":
             found.append(Example(text.count("\n", 0, match.start()) + 2, body, None, text.endswith(_NEW, 0, match.start())))

@@ -1,4 +1,4 @@
-"""The guide is followed as a new user would: with the installed package, and its programs saved in an empty folder."""
+"""The README's quick start is followed as a new user would: with the installed package, and its programs saved in an empty folder."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def guide(installed: Path, cluster: Cluster, tmp_path: Path) -> Iterator[Guide]:
-    text = (ROOT / "docs/guides/python.md").read_text("utf-8")
+    text = (ROOT / "clients/python/README.md").read_text("utf-8").partition("\n## Publish\n")[0]
     for number, url in enumerate(cluster.urls, start=1):
         text = text.replace(f"http://127.0.0.1:808{number}", url)
     for name, program in _PROGRAM.findall(text):

@@ -1,4 +1,4 @@
-"""MirrorMaker 2 copies a real Kafka into Pubsub, with the configuration of docs/guides/mirrormaker.md."""
+"""MirrorMaker 2 copies a real Kafka into Pubsub, with the configuration of docs/guides/migrate-from-kafka.md."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
 from reference import Kafka
 from system import DEADLINE, Programs, Target, jvm_with
 
-GUIDE = Path(__file__).parents[3] / "docs/guides/mirrormaker.md"
+GUIDE = Path(__file__).parents[3] / "docs/guides/migrate-from-kafka.md"
 
 
 @pytest.fixture

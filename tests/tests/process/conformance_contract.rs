@@ -1912,10 +1912,10 @@ fn the_limits_that_are_documented_are_those_of_the_brokers() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
         .unwrap()
-        .join("docs/reference/api.md");
+        .join("docs/reference/limits.md");
     let text = std::fs::read_to_string(path).unwrap();
     let table = text
-        .split("## Limits")
+        .split("## Limits of requests")
         .nth(1)
         .unwrap()
         .split("## ")

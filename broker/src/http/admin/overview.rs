@@ -233,11 +233,11 @@ fn pool_warning((pool, percent): (&String, &u64)) -> String {
     if pool == Pool::SelectedTopics.name() {
         return format!(
             "a selector matches {percent} % of what its reader can have, and above 100 % \
-             the newest are not read; the brokers' logs name it, and docs/guides/wildcards.md has the limits"
+             the newest are not read; the brokers' logs name it, and docs/reference/selectors.md has the limits"
         );
     }
     format!(
-        "the shared pool {pool} is at {percent} % of its limit; docs/operations/quotas.md says \
+        "the shared pool {pool} is at {percent} % of its limit; docs/reference/limits.md says \
          what it refuses, and how to free it"
     )
 }

@@ -1,5 +1,5 @@
 //! The operations that the authorization matrix tests, one per row. There is a row for every HTTP
-//! route and Kafka API, with a sample request and the permissions that `docs/operations/access.md`
+//! route and Kafka API, with a sample request and the permissions that `docs/reference/permissions.md`
 //! requires.
 
 use super::principals::{ALL, MANAGE, MONITOR, NONE, Need, PUBLISH, READ};
