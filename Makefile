@@ -2,7 +2,7 @@
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help run test test-all process simulate sim lint chart kind-test model operator suite chaos fault-matrix bench bench-peers bench-fanout bench-jobs upgrade-test image dist install-test example kind-up kind-down setup clean
+.PHONY: help run test test-all process simulate sim lint chart kind-test model operator suite chaos fault-matrix bench bench-peers bench-fanout bench-jobs upgrade-test image dist install-test docs-site example kind-up kind-down setup clean
 
 # Shared by all checkouts of a machine, so that a fresh clone builds fast.
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/pubsub/target
@@ -134,6 +134,9 @@ ifeq ($(NAME),notifications)
 else
 	@scripts/examples.sh run
 endif
+
+docs-site: ## Build the manual as a site with search, in target/site (SITE=DIRECTORY)
+	@scripts/docs-site.py $(or $(SITE),target/site)
 
 kind-up: ## Start a Kubernetes cluster in Docker (kind) with the image loaded; the first time it is built from source
 	@tests/kind/cluster.sh up
