@@ -4,11 +4,13 @@
 pub mod dead_letters;
 pub mod jobs;
 mod lookback;
+mod recipient;
 mod settings;
 pub mod warnings;
 
 pub use lookback::Lookback;
 pub use pubsub_api::work::{Condition, WaitingFor, backoff};
+pub use recipient::Recipient;
 pub use settings::{Begin, DeadLetters, RateLimit, Settings, SettingsChange};
 
 use super::redrive::PendingLetters;

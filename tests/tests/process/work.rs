@@ -575,6 +575,45 @@ async fn what_a_group_committed_before_it_took_records_stays_finished_when_all_b
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_take_that_waited_at_a_killed_broker_holds_no_job() {
+    let cluster = Arc::new(Cluster::ready(Settings::default()).await);
+    let topic = Topic::create(&cluster, 1, "orders", "rf=3").await;
+    let group = Group::of(&topic);
+    group.set(json!({"ack_wait_ms": 3_600_000})).await;
+
+    for (killed, field) in [1, 2, 3]
+        .into_iter()
+        .flat_map(|id| [(id, "topic"), (id, "topics")])
+    {
+        let (http, url) = (Http::default(), format!("{}/take", cluster.url(killed)));
+        let take = json!({field: topic.name, "group_id": group.name, "timeout_ms": 20_000});
+        let waiting = tokio::spawn(async move { http.post_json(&url, &take).await });
+        eventually("the take waits", WAIT_MAX, async || {
+            let described = group.described().await;
+            ensure!(described["work"][0]["waiting_workers"] == 1, "{described}");
+            Ok(())
+        })
+        .await;
+        cluster.kill9(killed);
+        waiting.await.unwrap().unwrap_err();
+
+        let other = killed % 3 + 1;
+        let record = Content::json(json!({"value": "job"}).to_string());
+        topic.post(other, "", record).await.unwrap().expect(200);
+        let taken = group.take(other, 1, 15_000).await;
+        assert_eq!(
+            taken["records"][0]["attempt"], 1,
+            "{killed}, {field}: {taken}"
+        );
+        let done = json!({"done": receipts(&taken)});
+        group.ack(other, done).await.expect(200);
+
+        cluster.start_broker(killed);
+        cluster.wait_ready().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn brokers_that_were_restarted_and_never_upgraded_let_the_first_worker_in() {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
     let topic = Topic::create(&cluster, 1, "orders", "rf=3").await;

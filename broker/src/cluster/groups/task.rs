@@ -21,7 +21,7 @@ use pubsub_core::feature::Feature;
 use pubsub_core::group::coordinator::{Action, Groups, Input};
 use pubsub_core::group::records::Record;
 use pubsub_core::group::transactions::{Durations, Ending};
-use pubsub_core::group::work::{DeadLetter, Peek};
+use pubsub_core::group::work::{DeadLetter, Peek, Recipient};
 use pubsub_core::group::{GroupError, GroupRequest};
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicId, TopicPartition};
 use pubsub_core::limits::INBOX_MAX;
@@ -95,7 +95,7 @@ pub(crate) struct GroupsTask {
     replicas: ReplicasHandle,
     store: Store,
     coordinated: BTreeMap<u32, Coordinated>,
-    replies: HashMap<Ticket, oneshot::Sender<Answer>>,
+    replies: HashMap<Ticket, (oneshot::Sender<Answer>, Option<Recipient>)>,
     next_ticket: u64,
     started: Instant,
     peeks: PeekClient,
@@ -455,6 +455,7 @@ impl GroupsTask {
                 let now = self.now();
                 // Send the state machine two failure inputs. The first fails the operations that
                 // are in flight. The second fails the operations that were queued behind them.
+                let mut failures = Vec::new();
                 for _ in 0..2 {
                     let actions = groups.step(
                         now,
@@ -463,25 +464,27 @@ impl GroupsTask {
                             snapshot_at: None,
                         },
                     );
-                    actions.into_iter().for_each(|action| self.answer(action));
+                    failures.extend(actions);
                 }
-                groups
-                    .end()
-                    .into_iter()
-                    .for_each(|action| self.answer(action));
+                for action in failures.into_iter().chain(groups.end()) {
+                    self.answer(action);
+                }
             }
             None => {}
         }
     }
 
     /// Sends the response if `action` is a reply. [`Self::step`] handles the other actions.
-    fn answer(&mut self, action: Action) {
-        if let Action::Reply { ticket, result } = action
-            && let Some(reply) = self.replies.remove(&ticket)
-        {
-            // The caller may have gone away.
-            let _ = reply.send(result);
-        }
+    ///
+    /// If the caller has gone away, for example with its broker, returns the request that releases
+    /// the jobs in the response.
+    fn answer(&mut self, action: Action) -> Option<GroupRequest> {
+        let Action::Reply { ticket, result } = action else {
+            return None;
+        };
+        let (reply, recipient) = self.replies.remove(&ticket)?;
+        let unsent = reply.send(result).err()?;
+        recipient?.release(unsent.ok()?)
     }
 
     fn loaded(&mut self, partition: u32, leader_epoch: LeaderEpoch, groups: Option<Box<Groups>>) {
@@ -543,7 +546,8 @@ impl GroupsTask {
 
         self.next_ticket += 1;
         let ticket = Ticket(self.next_ticket);
-        self.replies.insert(ticket, reply);
+        let recipient = Recipient::of(&request);
+        self.replies.insert(ticket, (reply, recipient));
         self.step(partition, Input::Request { ticket, request });
     }
 
@@ -559,9 +563,10 @@ impl GroupsTask {
         };
         let leader_epoch = *leader_epoch;
         let mut dead_letters = Vec::new();
+        let mut releases = Vec::new();
         for action in groups.step(now, input) {
             match action {
-                Action::Reply { .. } => self.answer(action),
+                Action::Reply { .. } => releases.extend(self.answer(action)),
                 Action::Append { records, snapshot } => {
                     self.append(partition, leader_epoch, records, snapshot);
                 }
@@ -585,6 +590,10 @@ impl GroupsTask {
         // Request them together, so that jobs of the same stored batch share one read.
         if !dead_letters.is_empty() {
             self.write_dead_letters(partition, dead_letters);
+        }
+        for release in releases {
+            let (unawaited, _) = oneshot::channel();
+            self.request(partition, release, unawaited);
         }
     }
 
