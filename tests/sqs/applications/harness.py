@@ -61,8 +61,10 @@ def each_broker_killed(site: Deployment, before: Callable[[int], None] | None = 
         if before:
             before(turn)
         site.cluster.kill(turn + 1)
-        yield turn
-        site.cluster.heal()
+        try:
+            yield turn
+        finally:
+            site.cluster.heal()
         eventually("the cluster is healthy", lambda: _is_healthy(site), DEADLINE)
 
 
