@@ -351,7 +351,7 @@ impl Access {
         let found = if token.starts_with(TICKET_PREFIX) {
             self.read_ticket(token)?
         } else if token.starts_with(TOKEN_PREFIX) {
-            let sha256 = sqs::hexadecimal(&Sha256::digest(token.as_bytes()));
+            let sha256 = data_encoding::HEXLOWER.encode(&Sha256::digest(token.as_bytes()));
             // This `Credential` has no expiry time. A static token expires through the grant that
             // lists it.
             let found = Credential::lasting(Identity::Token(sha256));

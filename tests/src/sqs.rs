@@ -1,8 +1,10 @@
 //! Signs requests of the Amazon SQS API. `tests/sqs` checks the brokers against real SDKs.
 
 use crate::http::{Answer, Content};
+use data_encoding::HEXLOWER;
 use ring::{digest, hmac};
 use serde_json::Value;
+use std::fmt::Display;
 
 /// The variables that turn the SQS API on.
 pub const ENVIRONMENT: [(&str, &str); 2] = [
@@ -30,12 +32,18 @@ impl Key {
     }
 
     /// Returns a request to post to the path `/` of the broker at `url`.
-    pub fn sign(&self, url: &str, action: &str, input: &Value) -> Content {
+    pub fn sign(&self, url: &str, action: &str, input: impl Display) -> Content {
         self.sign_at(jiff::Timestamp::now(), url, action, input)
     }
 
     /// Like [`Key::sign`], with a clock that shows `now`.
-    pub fn sign_at(&self, now: jiff::Timestamp, url: &str, action: &str, input: &Value) -> Content {
+    pub fn sign_at(
+        &self,
+        now: jiff::Timestamp,
+        url: &str,
+        action: &str,
+        input: impl Display,
+    ) -> Content {
         let host = url.trim_start_matches("http://");
         let time = now.strftime("%Y%m%dT%H%M%SZ").to_string();
         let scope = format!("{}/eu-west-1/sqs/aws4_request", &time[..8]);
@@ -53,7 +61,7 @@ impl Key {
         let authorization = format!(
             "{ALGORITHM} Credential={}/{scope}, SignedHeaders={SIGNED_HEADERS}, Signature={}",
             self.id,
-            hexadecimal(&signature)
+            HEXLOWER.encode(&signature)
         );
         Content::of("application/x-amz-json-1.0", body)
             .with("authorization", &authorization)
@@ -71,9 +79,5 @@ pub fn error_of(response: &Answer) -> String {
 
 /// Returns a hash in the form in which grants list tokens.
 pub fn sha256(text: &str) -> String {
-    hexadecimal(digest::digest(&digest::SHA256, text.as_bytes()).as_ref())
-}
-
-fn hexadecimal(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(digest::digest(&digest::SHA256, text.as_bytes()).as_ref())
 }

@@ -4,6 +4,7 @@
 //! nothing is stored for it, and it ends when no grant or tenant lists that hash any more.
 
 use super::{Access, AccessMode, Credential, Denied, Principal, Via, WHOLE};
+use data_encoding::{HEXLOWER, HEXUPPER};
 use pubsub_client::peer_auth::PeerSecret;
 use pubsub_core::access::{GrantSpecs, Identity};
 use pubsub_core::control::image::{Image, Tenants};
@@ -61,17 +62,9 @@ fn credentials_of(secret: &PeerSecret, token_sha256: &str) -> impl Iterator<Item
     let ids = secret.seeds(&format!("sqs access key id {token_sha256}"));
     let secrets = secret.seeds(&format!("sqs secret access key {token_sha256}"));
     ids.into_iter().zip(secrets).map(|(id, secret)| {
-        let id = format!("PS{}", hexadecimal(&id[..ID_BYTES]).to_uppercase());
-        SqsCredentials::new(id, hexadecimal(&secret[..SECRET_BYTES]))
+        let id = format!("PS{}", HEXUPPER.encode(&id[..ID_BYTES]));
+        SqsCredentials::new(id, HEXLOWER.encode(&secret[..SECRET_BYTES]))
     })
-}
-
-/// Returns bytes as lower-case hexadecimal digits.
-pub(crate) fn hexadecimal(bytes: &[u8]) -> String {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
-    digits
-        .filter_map(|digit| char::from_digit(digit.into(), 16))
-        .collect()
 }
 
 impl Access {

@@ -162,6 +162,11 @@ impl SqsCall<'_> {
             [] => b"{}",
             body => body,
         };
+        if let Ok(input) = serde_json::from_slice(body) {
+            return Ok(input);
+        }
+
+        // Tracking the path of a field allocates, so only an invalid body pays for it.
         let mut text = serde_json::Deserializer::from_slice(body);
         serde_path_to_error::deserialize(&mut text).map_err(|error| {
             let kind = match error.inner().to_string().starts_with("missing field") {

@@ -204,7 +204,7 @@ fn attribute_as_in_kafka(attribute: &AttributeTypeAndValue) -> Option<String> {
     }
 
     let encoded = attribute.value.to_der().ok()?;
-    let digits: String = encoded.iter().map(|byte| format!("{byte:02x}")).collect();
+    let digits = data_encoding::HEXLOWER.encode(&encoded);
     Some(format!("{}=#{digits}", attribute.oid))
 }
 

@@ -2,9 +2,9 @@
 //! in headers with the prefix `AWS.`, which SQS reserves.
 
 use super::fault::{Kind, Outcome};
-use crate::auth::sqs::hexadecimal;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use data_encoding::HEXLOWER;
 use md5::{Digest, Md5};
 use pubsub_core::ids::Offset;
 use pubsub_core::record::header_bytes;
@@ -220,7 +220,7 @@ impl Attributes {
             digest.update([if attribute.text().is_some() { 1 } else { 2 }]);
             with_length(&mut digest, &attribute.value);
         }
-        (!self.is_empty()).then(|| hexadecimal(&digest.finalize()))
+        (!self.is_empty()).then(|| HEXLOWER.encode(&digest.finalize()))
     }
 
     pub(super) fn to_headers(&self) -> Headers {
@@ -282,7 +282,7 @@ pub(super) fn is_allowed_text(text: &str) -> bool {
 }
 
 pub(super) fn md5(bytes: &[u8]) -> String {
-    hexadecimal(&Md5::digest(bytes))
+    HEXLOWER.encode(&Md5::digest(bytes))
 }
 
 /// Returns the id of the message in a record. Restores and mirrors keep all that it depends on.

@@ -7,13 +7,13 @@ use super::message::{
     is_allowed_text, md5, message_id, sequence_number,
 };
 use super::{SqsCall, milliseconds, respond, within};
-use crate::auth::sqs::hexadecimal;
 use crate::http::publish::json::NewRecord;
 use crate::http::publish::records::{Deduplication, publish_records};
 use crate::service::access::authorization::Requires;
 use crate::service::publish::validation::is_validated;
 use crate::service::queue::sqs::Queue;
 use axum::response::Response;
+use data_encoding::HEXLOWER;
 use futures::future::join_all;
 use pubsub_core::record::ValueKind;
 use pubsub_core::wire::sqs::{DELAY_SECONDS, MESSAGE_BYTES};
@@ -215,7 +215,7 @@ fn deduplication<'a>(
     let id = match given {
         Some(id) => id,
         None if queue.sqs().content_based_deduplication => {
-            hexadecimal(digest::digest(&digest::SHA256, body.as_bytes()).as_ref())
+            HEXLOWER.encode(digest::digest(&digest::SHA256, body.as_bytes()).as_ref())
         }
         None => {
             return Err(invalid(

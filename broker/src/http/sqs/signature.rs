@@ -3,10 +3,11 @@
 use super::TARGET_HEADER;
 use super::fault::{Kind, Outcome};
 use crate::auth::Access;
-use crate::auth::sqs::{AccessKey, hexadecimal};
+use crate::auth::sqs::AccessKey;
 use crate::http::serve::call::header_text;
 use crate::http::serve::origin::host_of;
 use axum::extract::Request;
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use http::header;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
@@ -60,8 +61,9 @@ impl Signature {
         check_coverage(&signed, scope, time)?;
         check_time(time)?;
 
+        let claimed = HEXLOWER_PERMISSIVE.decode(field("Signature")?.as_bytes());
         Ok(Self {
-            claimed: bytes_of(field("Signature")?).unwrap_or_default(),
+            claimed: claimed.unwrap_or_default(),
             key: access.access_key(id)?,
             time: time.to_owned(),
             scope: scope.to_owned(),
@@ -71,7 +73,8 @@ impl Signature {
 
     /// Returns the key, if it has signed the request with this body.
     pub(super) fn verify(&self, body: &[u8]) -> Outcome<&AccessKey> {
-        let sha256 = |bytes: &[u8]| hexadecimal(digest::digest(&digest::SHA256, bytes).as_ref());
+        let sha256 =
+            |bytes: &[u8]| HEXLOWER.encode(digest::digest(&digest::SHA256, bytes).as_ref());
         let keyed = |bytes: &[u8]| hmac::Key::new(hmac::HMAC_SHA256, bytes);
 
         let request = sha256(format!("{}{}", self.head, sha256(body)).as_bytes());
@@ -159,11 +162,4 @@ fn canonical_value(request: &Request, name: &str) -> String {
         text.split_ascii_whitespace().collect::<Vec<_>>().join(" ")
     });
     values.collect::<Vec<_>>().join(",")
-}
-
-fn bytes_of(digits: &str) -> Option<Vec<u8>> {
-    let starts = (0..digits.len()).step_by(2);
-    starts
-        .map(|at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok())
-        .collect()
 }
