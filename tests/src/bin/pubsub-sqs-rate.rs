@@ -11,9 +11,10 @@ use clap::Parser;
 use pubsub_core::access::Subject;
 use pubsub_tests::cluster::await_condition::within;
 use pubsub_tests::cluster::{Cluster, Settings};
-use pubsub_tests::http::{Content, Http, items};
+use pubsub_tests::http::{Content, Http};
 use pubsub_tests::quotas::{settings, token_of};
 use pubsub_tests::sqs::{ENVIRONMENT, Key, sha256};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -55,74 +56,95 @@ struct Client {
     queue: String,
 }
 
+/// The parts of a response that a client needs. Parsing no more leaves the processors to the brokers.
+#[derive(Deserialize)]
+struct Jobs<'a> {
+    #[serde(default, borrow, alias = "Messages")]
+    records: Vec<Job<'a>>,
+    #[serde(default, rename = "Failed")]
+    failed: Vec<Value>,
+}
+
+#[derive(Deserialize)]
+struct Job<'a> {
+    #[serde(alias = "ReceiptHandle")]
+    receipt: &'a str,
+}
+
 impl Client {
-    async fn send(&self, method: &str, path: &str, content: Content) -> Result<Value> {
+    /// Returns the receipts in the response, if it has any.
+    async fn send(&self, path: &str, content: Content) -> Result<Vec<String>> {
         let url = format!("{}{path}", self.url);
-        let response = self.http.send(method, &url, content).await?;
+        let response = self.http.send("POST", &url, content).await?;
         ensure!(response.status == 200, "{response}");
-        Ok(response.json())
+
+        let jobs: Jobs<'_> = serde_json::from_slice(&response.body)?;
+        ensure!(jobs.failed.is_empty(), "{response}");
+        Ok(jobs.records.iter().map(|job| job.receipt.into()).collect())
     }
 
-    async fn post(&self, path: &str, body: &Value) -> Result<Value> {
-        self.send("POST", path, bearing(TOKEN, body)).await
+    async fn post(&self, path: &str, body: &str) -> Result<Vec<String>> {
+        self.send(path, bearing(TOKEN, body)).await
     }
 
-    async fn sqs(&self, action: &str, mut input: Value) -> Result<Value> {
-        input["QueueUrl"] = self.queue.as_str().into();
-        let content = self.key.sign(&self.url, action, &input);
-        let output = self.send("POST", "/", content).await?;
-        ensure!(items(&output["Failed"]).is_empty(), "{output}");
-        Ok(output)
+    async fn sqs(&self, action: &str, input: &str) -> Result<Vec<String>> {
+        let content = self.key.sign(&self.url, action, input);
+        self.send("/", content).await
     }
 
     /// Returns the number of finished jobs.
     async fn run_native(self, api: Api, until: Instant) -> Result<usize> {
-        let path = format!("/topics/{}/publish", self.queue);
-        let batch = json!({"records": vec![json!({"value": "x".repeat(JOB_BYTES)}); BATCH]});
-        let mut take = json!({"topic": self.queue, "group_id": self.queue, "done": []});
-        (take["max_records"], take["timeout_ms"]) = (BATCH.into(), 1_000.into());
+        let queue = &self.queue;
+        let path = format!("/topics/{queue}/publish");
+        let records = vec![json!({"value": "x".repeat(JOB_BYTES)}); BATCH];
+        let batch = json!({"records": records}).to_string();
+        let names = format!(r#""topic":"{queue}","group_id":"{queue}""#);
 
         let mut finished = 0;
+        let mut done = Vec::new();
         while Instant::now() < until {
             self.post(&path, &batch).await?;
-            let taken = self.post("/take", &take).await?;
-            let receipts = items(&taken["records"]).iter().map(|it| &it["receipt"]);
-            let done = Vec::from_iter(receipts.cloned());
+            let take =
+                format!(r#"{{{names},"done":{done:?},"max_records":{BATCH},"timeout_ms":1000}}"#);
+            done = self.post("/take", &take).await?;
             finished += done.len();
-            if api == Api::Take {
-                take["done"] = done.into();
-            } else if !done.is_empty() {
-                let ack = json!({"topic": self.queue, "group_id": self.queue, "done": done});
+            if api == Api::TakeAndAck && !done.is_empty() {
+                let ack = format!(r#"{{{names},"done":{done:?}}}"#);
                 self.post("/ack", &ack).await?;
+                done.clear();
             }
         }
         Ok(finished)
     }
 
     async fn run_sqs(self, until: Instant) -> Result<usize> {
+        let queue = &self.queue;
         let entry = |id: usize| json!({"Id": id.to_string(), "MessageBody": "x".repeat(JOB_BYTES)});
-        let batch = json!({"Entries": Vec::from_iter((0..BATCH).map(entry))});
-        let receive = json!({"MaxNumberOfMessages": BATCH, "WaitTimeSeconds": 1});
-        let deletion =
-            |it: &Value| json!({"Id": it["MessageId"], "ReceiptHandle": it["ReceiptHandle"]});
+        let entries = Vec::from_iter((0..BATCH).map(entry));
+        let batch = json!({"QueueUrl": queue, "Entries": entries}).to_string();
+        let receive =
+            json!({"QueueUrl": queue, "MaxNumberOfMessages": BATCH, "WaitTimeSeconds": 1});
+        let receive = receive.to_string();
+        let deletion = |(id, handle)| format!(r#"{{"Id":"{id}","ReceiptHandle":"{handle}"}}"#);
 
         let mut finished = 0;
         while Instant::now() < until {
-            self.sqs("SendMessageBatch", batch.clone()).await?;
-            let received = self.sqs("ReceiveMessage", receive.clone()).await?;
-            let entries = Vec::from_iter(items(&received["Messages"]).iter().map(deletion));
-            finished += entries.len();
-            if !entries.is_empty() {
-                self.sqs("DeleteMessageBatch", json!({"Entries": entries}))
-                    .await?;
+            self.sqs("SendMessageBatch", &batch).await?;
+            let handles = self.sqs("ReceiveMessage", &receive).await?;
+            finished += handles.len();
+            if !handles.is_empty() {
+                let entries =
+                    Vec::from_iter(handles.into_iter().enumerate().map(deletion)).join(",");
+                let input = format!(r#"{{"QueueUrl":"{queue}","Entries":[{entries}]}}"#);
+                self.sqs("DeleteMessageBatch", &input).await?;
             }
         }
         Ok(finished)
     }
 }
 
-fn bearing(token: &str, body: &Value) -> Content {
-    Content::json(body.to_string()).with("authorization", &format!("Bearer {token}"))
+fn bearing(token: &str, body: &str) -> Content {
+    Content::json(body).with("authorization", &format!("Bearer {token}"))
 }
 
 /// Returns one client for each broker.
@@ -133,22 +155,26 @@ async fn authorize(cluster: &Cluster) -> Result<Vec<Client>> {
         "groups": ["*"],
         "allow": ["publish", "read", "manage"],
     });
-    let grant = bearing(&token_of(Subject::Administrator), &grant);
+    let grant = bearing(&token_of(Subject::Administrator), &grant.to_string());
     let url = format!("{}/admin/grants/benchmark", cluster.url(1));
     let response = Http::new().send("PUT", &url, grant).await?;
     ensure!(response.status < 300, "{response}");
 
     let mut clients = Vec::new();
     for url in cluster.urls() {
-        let mut client = Client {
-            http: Http::new(),
-            url,
-            key: Key::default(),
-            queue: String::new(),
+        let (http, session) = (Http::new(), format!("{url}/session/sqs"));
+        let fetch = async || {
+            let response = http.send("POST", &session, bearing(TOKEN, "{}")).await?;
+            ensure!(response.status == 200, "{response}");
+            Ok(Key::of(&response.json()))
         };
-        let fetch = async || client.post("/session/sqs", &json!({})).await;
-        client.key = Key::of(&within("the grant applies", Duration::from_secs(30), fetch).await?);
-        clients.push(client);
+        let key = within("the grant applies", Duration::from_secs(30), fetch).await?;
+        clients.push(Client {
+            http,
+            url,
+            key,
+            queue: String::new(),
+        });
     }
     Ok(clients)
 }
@@ -156,9 +182,8 @@ async fn authorize(cluster: &Cluster) -> Result<Vec<Client>> {
 /// Returns the jobs per second in a new queue.
 async fn measure(brokers: &[Client], count: usize, api: Api, round: u32) -> Result<f64> {
     let queue = format!("{api:?}-{round}");
-    brokers[0]
-        .sqs("CreateQueue", json!({"QueueName": queue}))
-        .await?;
+    let creation = json!({"QueueName": queue}).to_string();
+    brokers[0].sqs("CreateQueue", &creation).await?;
 
     let started = Instant::now();
     let mut running = JoinSet::new();
