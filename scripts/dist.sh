@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
 # Puts what a release publishes into one folder: the static program, the image, the chart, the Python and the JavaScript client, a
 # list of all that is compiled in (CycloneDX), and checksums.
-# DIST names the folder ($CARGO_TARGET_DIR/dist); what an earlier run left there is replaced.
+# DIST names the folder ($CARGO_TARGET_DIR/artifacts); what an earlier run left there is replaced.
 set -euo pipefail
 
 root=$(cd "$(dirname "$0")/.." && pwd)
 target=${CARGO_TARGET_DIR:-$root/target}
-output=${DIST:-$target/dist}
+# Cargo keeps the build scripts of the profile `dist` in $target/dist, and rebuilds everything if they are removed.
+output=${DIST:-$target/artifacts}
 version=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"/\1/p' "$root/Cargo.toml")
 triple=$(uname -m)-unknown-linux-gnu
 work=$(mktemp -d)
