@@ -193,6 +193,22 @@ async fn a_restart_is_no_gap_but_a_restored_volume_is_one_although_the_log_has_g
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_restored_volume_is_a_gap_although_its_new_records_were_purged() {
+    let it = Fixture::new(1).await;
+    restart_with(&it.cluster, Cluster::copy_volume).await;
+    it.topic.publish(1, "lost").await;
+    let lost = id_at_end(&it).await;
+    restart_with(&it.cluster, Cluster::roll_volume_back).await;
+    it.topic.publish(1, "missed").await;
+    it.administer("POST", "/purge", json!({"partition": 0}))
+        .await;
+
+    expect_gap(&mut it.open("", &lost).await, "truncated").await;
+    it.topic.publish(1, "new").await;
+    expect_gap(&mut it.open("", &lost).await, "truncated").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_partition_that_a_restore_has_undone_is_read_from_its_start_when_it_returns() {
     let it = Fixture::new(1).await;
     let grow = async || {

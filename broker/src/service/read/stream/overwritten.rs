@@ -14,6 +14,7 @@ use crate::service::topics::Topic;
 use pubsub_core::group::stream::EventId;
 use pubsub_core::ids::Offset;
 use pubsub_core::peer::Start;
+use pubsub_core::record::Batch;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,7 +79,7 @@ impl KnownLosses {
 }
 
 impl Follower {
-    /// Notes a gap if a doubted id is past the end of a log, or covers a record that is newer than it.
+    /// Notes a gap if a doubted id is past the end of a log, or may cover a newer record.
     pub(super) async fn verify_resumed_id(&mut self) {
         let is_due = |doubt: &&mut Box<Doubt>| doubt.verify_at <= Instant::now();
         let Some(doubt) = self.doubt.as_mut().filter(is_due) else {
@@ -87,19 +88,18 @@ impl Follower {
         let topic = self.lanes[0].topic.clone();
 
         for (partition, next) in doubt.unverified.clone() {
-            let evidence = evidence(&self.service, &topic, (partition, next), doubt.written_ms);
-            let Ok(page) = evidence.await else {
+            let found = inspect_log(&self.service, &topic, (partition, next), doubt.written_ms);
+            let Ok((log_end, may_be_overwritten)) = found.await else {
                 continue;
             };
             doubt.unverified.remove(&partition);
 
-            let mut passed = page.batches.iter().filter(|it| it.base_offset() < next);
-            if page.log_end < next || passed.any(|it| it.base_timestamp_ms() > doubt.written_ms) {
+            if log_end < next || may_be_overwritten {
                 self.lanes.note_gap(0, Gap::Truncated);
             }
-            let is_past_end = |(at, from): (u32, Offset)| at == partition && from > page.log_end;
-            if page.log_end < next && self.lanes[0].positions().into_iter().any(is_past_end) {
-                self.lanes[0].stream.truncated_to(partition, page.log_end);
+            let is_past_end = |(at, from): (u32, Offset)| at == partition && from > log_end;
+            if log_end < next && self.lanes[0].positions().into_iter().any(is_past_end) {
+                self.lanes[0].stream.truncated_to(partition, log_end);
             }
         }
 
@@ -111,23 +111,39 @@ impl Follower {
     }
 }
 
-/// Reads the last batch before `next`. If compaction has removed it, reads the first batch that is
-/// newer than `written_ms`.
-async fn evidence(
+/// Returns the end of a log, and whether the offsets before `next` may have been written after
+/// `written_ms`.
+async fn inspect_log(
     service: &Service,
     topic: &Topic,
     (partition, next): (u32, Offset),
     written_ms: i64,
-) -> ServiceResult<Page> {
+) -> ServiceResult<(Offset, bool)> {
     let reading = Reading::exact(service, std::slice::from_ref(topic), &SYSTEM);
-    let at = |offset| Cursor::of_reader(topic.id, partition, offset, -1);
+    let read = async |offset| -> ServiceResult<Page> {
+        let cursor = Cursor::of_reader(topic.id, partition, offset, -1);
+        Ok(reading.leased_page(cursor, Instant::now()).await?.0)
+    };
+    let is_passed = |batch: &Batch| batch.base_offset() < next;
+    let is_newer = |batch: &Batch| batch.base_timestamp_ms() > written_ms;
+    let is_overwritten = |page: &Page| page.batches.iter().any(|it| is_passed(it) && is_newer(it));
 
-    let (last, ..) = reading.leased_page(at(next - 1), Instant::now()).await?;
-    if last.log_end < next || last.batches.iter().any(|it| it.base_offset() < next) {
-        return Ok(last);
+    // A log that starts after `next` causes a gap of its own.
+    let last = read(next - 1).await?;
+    if last.log_end < next || last.log_start > next || last.batches.iter().any(is_passed) {
+        return Ok((last.log_end, is_overwritten(&last)));
     }
 
+    // Only a retained batch that is older than the id proves that the deleted ones were older too.
+    if last.log_start > 0 {
+        let first = read(last.log_start).await?;
+        if first.batches.first().is_none_or(is_newer) {
+            return Ok((last.log_end, true));
+        }
+    }
+
+    // Compaction has removed the last batch that the stream had passed.
     let since = Start::Timestamp(written_ms.saturating_add(1));
-    let newer = find_offset(service, topic, partition, since).await?;
-    Ok(reading.leased_page(at(newer), Instant::now()).await?.0)
+    let newer = read(find_offset(service, topic, partition, since).await?).await?;
+    Ok((last.log_end, is_overwritten(&newer)))
 }
