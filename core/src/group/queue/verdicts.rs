@@ -122,12 +122,13 @@ impl Queue {
         let attempt = open.attempt;
         match handling {
             // A renewal extends the job's deadline. It is accepted if the job is in flight, or if
-            // its worker timed out and the job is waiting for redelivery. It is ignored if the
-            // worker reported a failure or released the job.
+            // its worker timed out and the job is waiting for redelivery.
             Handling::Renew { ack_wait_ms } if open.may_be_running() => {
                 self.renew(now, offset, ack_wait_ms, settings);
             }
-            Handling::Renew { .. } => {}
+            // The worker has reported a failure or released the job. A routine renewal may arrive
+            // after that report, but a worker that chooses a timeout must learn that it has none.
+            Handling::Renew { ack_wait_ms } => return ack_wait_ms.is_none(),
             // Any other report shows that the worker has stopped, which is all that a cancelled
             // job waits for.
             _ if open.is_cancelled => self.close(offset),

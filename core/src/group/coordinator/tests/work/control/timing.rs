@@ -179,3 +179,20 @@ fn a_delivery_keeps_its_own_timeout_through_renewals_and_failovers() {
         }
     }
 }
+
+#[test]
+fn a_renewal_of_a_released_job_is_refused_if_it_chooses_a_timeout() {
+    let mut shop = shop(&[None]);
+    let taken = shop.take_any(1);
+    shop.report(snooze(&taken, 5_000));
+
+    for (ack_wait_ms, refused) in [(None, vec![]), (Some(60_000), taken.clone())] {
+        let renewal = Verdicts {
+            renew: taken.clone(),
+            ack_wait_ms,
+            ..Verdicts::default()
+        };
+        assert_eq!(shop.ask(renewal, None).unwrap().unwrap().refused, refused);
+        assert_ne!(shop.jobs(None, 1)[0].state, JobState::InFlight);
+    }
+}
