@@ -94,7 +94,7 @@ impl EventId {
     /// If the id belongs to the source of the promoted mirror `topic`, makes it an id of `topic`.
     /// Returns whether the client has passed records that the mirror lacks.
     pub fn inherit(&mut self, topic: TopicId, inherited: &Inherited) -> bool {
-        if self.mark != Some(mark_of(inherited.source)) {
+        if !self.is_inherited(inherited) {
             return false;
         }
 
@@ -107,6 +107,11 @@ impl EventId {
             *last = copied.min(*last);
         }
         is_ahead
+    }
+
+    /// Returns whether the id belongs to the source of a promoted mirror.
+    pub fn is_inherited(&self, inherited: &Inherited) -> bool {
+        self.mark == Some(mark_of(inherited.source))
     }
 
     /// Returns the offsets that the client needs next.
