@@ -13,7 +13,7 @@
 #   readers          What many waiting readers cost publishers (READERS=200, SECONDS_EACH=60)
 #   idle-partitions  What idle partitions cost (PARTITIONS=30000, SECONDS_EACH=10)
 #   catch-up         What a broker that catches up costs publishers (SECONDS_EACH=10)
-#   sqs-rate         Whether the SQS API moves 0.7 times as many jobs as /publish and /take (ARGS="--rounds 7")
+#   sqs-rate         Whether the SQS API moves 0.7 times as many jobs as /publish and /take (ARGS="--rounds 21")
 #   noisy-tenant     Whether a tenant at ten times its quota at most doubles another's publish p99 (ARGS="--rounds 5")
 set -euo pipefail
 

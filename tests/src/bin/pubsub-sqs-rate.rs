@@ -1,8 +1,8 @@
 //! Compares the jobs per second of the SQS API with those of `/publish` and `/take`.
 //!
-//! Three brokers run with authentication. Each client sends ten jobs, receives up to ten, and
-//! finishes them. `/take` finishes the previous jobs too, so SQS needs three requests for its two.
-//! For comparison, a third measurement finishes the jobs with a separate `/ack`.
+//! Three brokers run with authentication. Each client sends ten jobs, and then receives up to ten
+//! while it finishes the previous ones. `/take` does both, and an SQS client sends two requests at
+//! once. For comparison, a third measurement has SQS clients that send one request at a time.
 
 #![allow(clippy::print_stdout, reason = "the figures are its output")]
 
@@ -34,7 +34,7 @@ struct Args {
     #[arg(long)]
     program: PathBuf,
     /// The number of rounds. Each measures every API.
-    #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 21, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// The number of concurrent clients, which are spread over the brokers.
     #[arg(long, default_value_t = 48)]
@@ -44,8 +44,9 @@ struct Args {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Api {
     Take,
-    TakeAndAck,
     Sqs,
+    /// SQS, with one request at a time.
+    SqsInTurn,
 }
 
 #[derive(Clone)]
@@ -93,7 +94,7 @@ impl Client {
     }
 
     /// Returns the number of finished jobs.
-    async fn run_native(self, api: Api, until: Instant) -> Result<usize> {
+    async fn run_native(self, until: Instant) -> Result<usize> {
         let queue = &self.queue;
         let path = format!("/topics/{queue}/publish");
         let records = vec![json!({"value": "x".repeat(JOB_BYTES)}); BATCH];
@@ -108,16 +109,11 @@ impl Client {
                 format!(r#"{{{names},"done":{done:?},"max_records":{BATCH},"timeout_ms":1000}}"#);
             done = self.post("/take", &take).await?;
             finished += done.len();
-            if api == Api::TakeAndAck && !done.is_empty() {
-                let ack = format!(r#"{{{names},"done":{done:?}}}"#);
-                self.post("/ack", &ack).await?;
-                done.clear();
-            }
         }
         Ok(finished)
     }
 
-    async fn run_sqs(self, until: Instant) -> Result<usize> {
+    async fn run_sqs(self, api: Api, until: Instant) -> Result<usize> {
         let queue = &self.queue;
         let entry = |id: usize| json!({"Id": id.to_string(), "MessageBody": "x".repeat(JOB_BYTES)});
         let entries = Vec::from_iter((0..BATCH).map(entry));
@@ -125,21 +121,31 @@ impl Client {
         let receive =
             json!({"QueueUrl": queue, "MaxNumberOfMessages": BATCH, "WaitTimeSeconds": 1});
         let receive = receive.to_string();
-        let deletion = |(id, handle)| format!(r#"{{"Id":"{id}","ReceiptHandle":"{handle}"}}"#);
 
         let mut finished = 0;
+        let mut done = Vec::new();
         while Instant::now() < until {
             self.sqs("SendMessageBatch", &batch).await?;
-            let handles = self.sqs("ReceiveMessage", &receive).await?;
-            finished += handles.len();
-            if !handles.is_empty() {
-                let entries =
-                    Vec::from_iter(handles.into_iter().enumerate().map(deletion)).join(",");
-                let input = format!(r#"{{"QueueUrl":"{queue}","Entries":[{entries}]}}"#);
-                self.sqs("DeleteMessageBatch", &input).await?;
+            let receiving = self.sqs("ReceiveMessage", &receive);
+            (done, ()) = tokio::try_join!(receiving, self.delete(&done))?;
+            finished += done.len();
+            if api == Api::SqsInTurn {
+                self.delete(&done).await?;
+                done.clear();
             }
         }
         Ok(finished)
+    }
+
+    async fn delete(&self, handles: &[String]) -> Result<()> {
+        if handles.is_empty() {
+            return Ok(());
+        }
+        let entry = |(id, handle)| format!(r#"{{"Id":"{id}","ReceiptHandle":"{handle}"}}"#);
+        let entries = Vec::from_iter(handles.iter().enumerate().map(entry)).join(",");
+        let queue = &self.queue;
+        let input = format!(r#"{{"QueueUrl":"{queue}","Entries":[{entries}]}}"#);
+        self.sqs("DeleteMessageBatch", &input).await.map(drop)
     }
 }
 
@@ -190,10 +196,8 @@ async fn measure(brokers: &[Client], count: usize, api: Api, round: u32) -> Resu
     for mut client in brokers.iter().cycle().take(count).cloned() {
         queue.clone_into(&mut client.queue);
         match api {
-            Api::Sqs => running.spawn(client.run_sqs(started + MEASUREMENT)),
-            Api::Take | Api::TakeAndAck => {
-                running.spawn(client.run_native(api, started + MEASUREMENT))
-            }
+            Api::Sqs | Api::SqsInTurn => running.spawn(client.run_sqs(api, started + MEASUREMENT)),
+            Api::Take => running.spawn(client.run_native(started + MEASUREMENT)),
         };
     }
     let finished: Result<usize> = running.join_all().await.into_iter().sum();
@@ -214,22 +218,22 @@ async fn main() -> Result<ExitCode> {
     let cluster = Cluster::ready(settings).await;
     let brokers = authorize(&cluster).await?;
 
-    let (mut to_take, mut to_ack) = (Vec::new(), Vec::new());
+    let (mut ratios, mut ratios_in_turn) = (Vec::new(), Vec::new());
     for round in 1..=args.rounds {
         let take = measure(&brokers, args.clients, Api::Take, round).await?;
-        let ack = measure(&brokers, args.clients, Api::TakeAndAck, round).await?;
         let sqs = measure(&brokers, args.clients, Api::Sqs, round).await?;
+        let in_turn = measure(&brokers, args.clients, Api::SqsInTurn, round).await?;
         println!(
-            "round {round}: {take:.0} jobs/s with /take, {ack:.0} with /ack too, {sqs:.0} with SQS"
+            "round {round}: {take:.0} jobs/s with /take, {sqs:.0} with SQS, {in_turn:.0} with SQS in turn"
         );
-        to_take.push(sqs / take);
-        to_ack.push(sqs / ack);
+        ratios.push(sqs / take);
+        ratios_in_turn.push(in_turn / take);
     }
 
-    let (to_take, to_ack) = (median(to_take), median(to_ack));
-    println!("median ratio to /take: {to_take:.2}; required: {RATIO_MIN}");
-    println!("median ratio to /take with /ack: {to_ack:.2}");
-    Ok(ExitCode::from(u8::from(to_take < RATIO_MIN)))
+    let (ratio, in_turn) = (median(ratios), median(ratios_in_turn));
+    println!("median ratio to /take: {ratio:.2}; required: {RATIO_MIN}");
+    println!("median ratio of clients that wait for each deletion: {in_turn:.2}");
+    Ok(ExitCode::from(u8::from(ratio < RATIO_MIN)))
 }
 
 fn median(mut ratios: Vec<f64>) -> f64 {
