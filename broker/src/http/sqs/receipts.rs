@@ -45,7 +45,8 @@ fn receipt(queue: &Queue, handle: &str) -> Outcome<Option<Receipt>> {
 
 fn not_in_flight() -> Fault {
     Kind::MessageNotInflight.because(
-        "the receipt handle has expired: the message was received again, or was dead-lettered",
+        "the message is not in flight with this receipt handle: it was made visible, received again, \
+         deleted or dead-lettered, or the queue was restored",
     )
 }
 

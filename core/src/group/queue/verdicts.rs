@@ -45,6 +45,14 @@ pub(in crate::group) enum Handling<'a> {
     Gone,
 }
 
+impl Handling<'_> {
+    /// A routine renewal may arrive after the job has ended, and is ignored. A worker that chooses a
+    /// timeout must learn if it does not get it.
+    fn chooses_timeout(self) -> bool {
+        matches!(self, Self::Renew { ack_wait_ms } if ack_wait_ms.is_some())
+    }
+}
+
 /// Returns a pseudorandom part of `whole_ms`. Consecutive seeds give evenly spread results.
 fn part_of(whole_ms: u64, seed: u64) -> u64 {
     whole_ms * (seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 54) / 1_024
@@ -93,9 +101,10 @@ impl Queue {
         // report. Reject it only if this queue did not issue the receipt. Such a receipt predates
         // an offset reset, or belongs to another topic.
         if self.is_finished(offset) {
-            return self
+            let is_issued = self
                 .first_delivery
                 .is_none_or(|first| (first..=self.deliveries).contains(&delivery));
+            return is_issued && !handling.chooses_timeout();
         }
 
         if handling == Handling::Delete {
@@ -126,9 +135,8 @@ impl Queue {
             Handling::Renew { ack_wait_ms } if open.may_be_running() => {
                 self.renew(now, offset, ack_wait_ms, settings);
             }
-            // The worker has reported a failure or released the job. A routine renewal may arrive
-            // after that report, but a worker that chooses a timeout must learn that it has none.
-            Handling::Renew { ack_wait_ms } => return ack_wait_ms.is_none(),
+            // The worker has reported a failure or released the job.
+            Handling::Renew { .. } => return !handling.chooses_timeout(),
             // Any other report shows that the worker has stopped, which is all that a cancelled
             // job waits for.
             _ if open.is_cancelled => self.close(offset),

@@ -181,10 +181,13 @@ fn a_delivery_keeps_its_own_timeout_through_renewals_and_failovers() {
 }
 
 #[test]
-fn a_renewal_of_a_released_job_is_refused_if_it_chooses_a_timeout() {
-    let mut shop = shop(&[None]);
-    let taken = shop.take_any(1);
-    shop.report(snooze(&taken, 5_000));
+fn a_renewal_of_a_released_or_finished_job_is_refused_if_it_chooses_a_timeout() {
+    let mut shop = shop(&[None, None]);
+    let taken = shop.take_any(2);
+    shop.report(Verdicts {
+        done: taken[..1].to_vec(),
+        ..snooze(&taken[1..], 5_000)
+    });
 
     for (ack_wait_ms, refused) in [(None, vec![]), (Some(60_000), taken.clone())] {
         let renewal = Verdicts {
