@@ -11,6 +11,7 @@ use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
 use crate::service::limits::memory::Lease;
+use crate::service::queue::settings::ends_of;
 use crate::service::read::fetch::reserve_read;
 use crate::service::router::Operation;
 use crate::service::router::attempts::Destination;
@@ -265,6 +266,37 @@ pub(crate) async fn cancel_all_delayed(
         result
     });
     task.await.map_err(|_| unconfirmed())?
+}
+
+/// Like [`cancel_all_delayed`], but then waits for the deliveries that have begun.
+///
+/// # Errors
+/// Also 503 if such a delivery does not finish soon.
+pub(crate) async fn cancel_or_await_delayed(
+    service: &Service,
+    cx: &Context,
+    topic: &Topic,
+) -> ServiceResult<()> {
+    let sources = delay_sources(service).await?;
+    let ends = match sources.is_empty() {
+        true => Vec::new(),
+        false => ends_of(service, &service.topic(&SYSTEM, DELAY_TOPIC).await?).await?,
+    };
+    cancel_all_delayed(service, cx, topic.name.as_str()).await?;
+
+    // A delivery that has begun is due, so it is listed first. Newer publishes do not count.
+    let is_older = |(it, end): (&Summary, &Offset)| it.listed.iter().any(|it| it.origin < *end);
+    let check = || async {
+        let summaries = delay_summaries(service, &sources, topic.id, Cursor::START, 1).await?;
+        match summaries.iter().zip(&ends).any(is_older) {
+            true => Err(unavailable("delayed records are still being delivered")),
+            false => Ok(()),
+        }
+    };
+    let until = Instant::now() + RETRY_WAIT;
+    service
+        .retry(Destination::Any, until, ServiceError::is_transient, check)
+        .await
 }
 
 async fn cancel_matching(

@@ -95,7 +95,10 @@ pub(crate) async fn configure(
 }
 
 /// Returns the end offset of each partition.
-pub(super) async fn ends_of(service: &Service, topic: &Topic) -> ServiceResult<Vec<Offset>> {
+pub(in crate::service) async fn ends_of(
+    service: &Service,
+    topic: &Topic,
+) -> ServiceResult<Vec<Offset>> {
     let ends = (0..topic.partitions())
         .map(|partition| find_offset(service, topic, partition, Start::Latest));
     try_join_all(ends).await

@@ -8,7 +8,7 @@ use crate::service::Service;
 use crate::service::admin::purge::purge_topic;
 use crate::service::admin::{self, create_topic};
 use crate::service::context::Context;
-use crate::service::delayed::{cancel_all_delayed, survey_delayed};
+use crate::service::delayed::{cancel_or_await_delayed, survey_delayed};
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
 use crate::service::groups::coordinator::coordinator_deadline;
 use crate::service::groups::{self, lag};
@@ -416,7 +416,7 @@ pub(crate) async fn purge(service: &Service, cx: &Context, name: &str) -> Servic
 
     // These come first, because one that becomes due meanwhile must be among the purged records.
     if queue.owns_topic() {
-        cancel_all_delayed(service, cx, name).await?;
+        cancel_or_await_delayed(service, cx, &queue.topic).await?;
     }
     let ends = ends_of(service, &queue.topic).await?;
     let skip = requests::skip_jobs(queue.group.clone(), queue.topic.id, ends.clone());

@@ -428,6 +428,17 @@ const SQS: Feature = Feature {
             after_receive(c, [step, Step::Repeat, Step::Receive])
         },
         |c| {
+            let send = Step::Send {
+                groups: vec![0],
+                delay_seconds: 1,
+            };
+            // The purge meets the delivery.
+            let ms = c.rng.random_range(990..1_030);
+            let on_queue = |step| Action::Sqs(Queue::Standard, step);
+            let actions = [on_queue(send), Action::Wait { ms }, on_queue(Step::Purge)];
+            actions.map(|action| c.on(action)).into()
+        },
+        |c| {
             let receive = c.on(Action::Sqs(Queue::Standard, Step::Receive));
             let timeout = c.on(Action::Wait { ms: 2_500 });
             let mut operations = vec![
