@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 from botocore.exceptions import ClientError
 from cluster import eventually
-from deployment import EVERYTHING, Deployment, error_of, receive, redrive_policy
+from deployment import EVERYTHING, Deployment, connect, error_of, receive, redrive_policy
 
 
 def test_of_concurrent_creations_with_different_attributes_one_succeeds(site: Deployment) -> None:
@@ -70,3 +71,14 @@ def test_repeating_a_redrive_policy_takes_it_over_from_a_revoked_token(site: Dep
     site.sqs.send_message(QueueUrl=url, MessageBody="poison")
     receive(site.sqs, url, 1, VisibilityTimeout=0)
     assert receive(site.sqs, failed, 1)[0]["Body"] == "poison"
+
+
+def test_a_long_poll_without_a_coordinator_returns_no_messages() -> None:
+    with closing(Deployment(brokers=3)) as site:
+        url = site.create("outage")
+        sqs = connect(site.cluster.url(1), site.key.id, site.key.secret)
+        site.cluster.kill(2)
+        site.cluster.kill(3)
+
+        assert error_of(sqs.receive_message, QueueUrl=url) in ("ServiceUnavailable", "InternalError")
+        assert "Messages" not in sqs.receive_message(QueueUrl=url, WaitTimeSeconds=1)

@@ -60,7 +60,7 @@ impl Kind {
         }
     }
 
-    fn status(self) -> StatusCode {
+    pub(super) fn status(self) -> StatusCode {
         match self {
             Self::AccessDenied
             | Self::InvalidClientTokenId

@@ -3,7 +3,7 @@
 use super::account::Account;
 use super::attributes::VISIBILITY_SECONDS;
 use super::batch::ENTRIES_MAX;
-use super::fault::Outcome;
+use super::fault::{Fault, Outcome};
 use super::message::{
     Attributes, DEDUPLICATION_HEADER, Headers, ID_HEADER, TRACE_ATTRIBUTE, TRACE_HEADER,
     WireAttributes, md5, message_id, sequence_number,
@@ -11,6 +11,7 @@ use super::message::{
 use super::receipts::handle;
 use super::{MEDIA_TYPE, SqsCall, milliseconds, respond_empty, within};
 use crate::http::serve::leased::leased;
+use crate::service::error::ServiceError;
 use crate::service::queue::Job;
 use crate::service::queue::sqs::{self, Queue};
 use axum::response::Response;
@@ -34,6 +35,8 @@ use uuid::Uuid;
 
 /// The attribute that marks a body which stands for a value that SQS cannot have.
 const ENCODING_ATTRIBUTE: &str = "Pubsub.Encoding";
+/// How long a failed long poll waits before it responds, unless the error says how long.
+const PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -107,16 +110,18 @@ impl SqsCall<'_> {
 
         let deadline = Instant::now() + Duration::from_millis(wait_ms);
         let (count, timeout_ms) = (count.unwrap_or(1), timeout.map(milliseconds));
-        let delivery =
-            match sqs::receive(self.app, self.cx(), &queue, count, wait_ms, timeout_ms).await {
-                // Celery's workers exit if a long poll is throttled.
-                Err(error) if error.code() == ProblemCode::RateLimited && wait_ms > 0 => {
-                    let pause = Duration::from_millis(error.0.retry_after_ms.unwrap_or(wait_ms));
-                    tokio::time::sleep_until(deadline.min(Instant::now() + pause)).await;
-                    return respond_empty();
-                }
-                outcome => outcome?,
-            };
+        let delivery = match sqs::receive(self.app, self.cx(), &queue, count, wait_ms, timeout_ms)
+            .await
+        {
+            // Celery's workers exit or hang if a long poll is throttled or gets a server error.
+            Err(error) if wait_ms > 0 && is_temporary(&error) => {
+                tracing::debug!(queue = queue.name(), %error, "a long poll returns no messages");
+                let pause = error.0.retry_after_ms.map_or(PAUSE, Duration::from_millis);
+                tokio::time::sleep_until(deadline.min(Instant::now() + pause)).await;
+                return respond_empty();
+            }
+            outcome => outcome?,
+        };
         if delivery.jobs.is_empty() {
             return respond_empty();
         }
@@ -128,6 +133,11 @@ impl SqsCall<'_> {
         let body = serde_json::to_vec(&Received { messages }).expect("plain data");
         Ok(leased(delivery.lease, MEDIA_TYPE, body))
     }
+}
+
+fn is_temporary(error: &ServiceError) -> bool {
+    let kind = Fault::from(error.clone()).kind;
+    error.code() == ProblemCode::RateLimited || kind.status().is_server_error()
 }
 
 /// Where a message was first stored.
