@@ -10,13 +10,16 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import TextIO
 
-from cluster import ROOT, program
+from cluster import ROOT, Cluster, eventually, program
+from deployment import connect
 
 GUIDE = (ROOT / "docs/guides/sqs.md").read_text("utf-8")
+APPLICATION, WORKAROUND = re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)
+LOCAL, CALL, WORKER = (shlex.split(line) for line in re.findall(r"^\$ (.*)", GUIDE, re.MULTILINE)[:3])
 
 
 @contextmanager
@@ -31,13 +34,31 @@ def running(command: list[str], directory: Path, stderr: int) -> Iterator[TextIO
 
 
 def test_the_worker_greets(tmp_path: Path) -> None:
-    local, call, worker = (shlex.split(line) for line in re.findall(r"^\$ (.*)", GUIDE, re.MULTILINE)[:3])
     options = ["--free-ports", "--output", "json", "--stop-on-stdin-eof"]
-    with running([program(), *local[1:], *options], tmp_path, subprocess.DEVNULL) as output:
+    with running([program(), *LOCAL[1:], *options], tmp_path, subprocess.DEVNULL) as output:
         address = json.loads(output.readline())["brokers"][0]["url"].removeprefix("http://")
-        [source] = re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)
-        (tmp_path / "tasks.py").write_text(source.replace("127.0.0.1:8081", address))
+        (tmp_path / "tasks.py").write_text(APPLICATION.replace("127.0.0.1:8081", address))
 
-        subprocess.run([sys.executable, "-m", *call], cwd=tmp_path, check=True, timeout=60)
-        with running([sys.executable, "-m", *worker], tmp_path, subprocess.STDOUT) as log:
+        subprocess.run([sys.executable, "-m", *CALL], cwd=tmp_path, check=True, timeout=60)
+        with running([sys.executable, "-m", *WORKER], tmp_path, subprocess.STDOUT) as log:
             assert any("Hello, Ada" in line for line in log)
+
+
+def test_the_worker_outlives_a_restart_of_its_only_broker(tmp_path: Path) -> None:
+    with closing(Cluster(1, PUBSUB_SQS="true")) as cluster:
+        address = cluster.url(1).removeprefix("http://")
+        (tmp_path / "tasks.py").write_text(APPLICATION.replace("127.0.0.1:8081", address) + WORKAROUND)
+
+        with running([sys.executable, "-m", *WORKER], tmp_path, subprocess.STDOUT) as log:
+            for _ in range(2):
+                subprocess.run([sys.executable, "-m", *CALL], cwd=tmp_path, check=True, timeout=60)
+                assert any("Hello, Ada" in line for line in log)
+                eventually("the task is deleted", lambda: in_flight(cluster) == 0 or None)
+                cluster.kill(1)
+                cluster.heal()
+
+
+def in_flight(cluster: Cluster) -> int:
+    name = "ApproximateNumberOfMessagesNotVisible"
+    found = connect(cluster.url(1), "key", "secret").get_queue_attributes(QueueUrl="celery", AttributeNames=[name])
+    return int(found["Attributes"][name])
