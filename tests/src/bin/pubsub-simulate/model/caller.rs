@@ -13,7 +13,7 @@ use pubsub_core::access::Subject;
 use pubsub_core::kafka::Api;
 use pubsub_tests::cluster::await_condition::scaled;
 use pubsub_tests::cluster::process::binary;
-use pubsub_tests::cluster::{Cluster, SMALL_SEGMENTS, Settings};
+use pubsub_tests::cluster::{Cluster, SMALL_SEGMENTS, Settings, ids_of};
 use pubsub_tests::http::{Answer, Content, Http};
 use pubsub_tests::kafka::Connection;
 use pubsub_tests::kafka::client::Client;
@@ -23,9 +23,10 @@ use pubsub_tests::simulation;
 use pubsub_tests::sqs;
 use pubsub_tests::sse::EventStream;
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::process::Stdio;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::process::Command;
 
@@ -64,6 +65,8 @@ pub(super) struct Caller {
     token: Option<String>,
     http: Http,
     failures: Arc<AtomicUsize>,
+    /// The brokers that may be draining.
+    pub(super) drained: Arc<Mutex<BTreeSet<u32>>>,
 }
 
 impl Caller {
@@ -97,6 +100,7 @@ impl Caller {
                 .then(|| token_of(Subject::Administrator)),
             http: Http::new(),
             failures: Arc::default(),
+            drained: Arc::default(),
         }
     }
 
@@ -280,9 +284,23 @@ impl Caller {
         self.faults.calm().await;
         self.everywhere("/readyz", |found| found.status == 200)
             .await?;
+        self.end_drains_without_vote().await?;
         self.everywhere("/healthz/cluster", |found| found.json()["status"] == "ok")
             .await?;
         self.faults.note_recovery();
+        Ok(())
+    }
+
+    /// Follows the runbook: a broker gets its vote back only after its drain is cancelled.
+    async fn end_drains_without_vote(&self) -> Result<()> {
+        let drained = self.drained.lock().unwrap().clone();
+        for broker in drained {
+            let health = self.get(broker, "/healthz/cluster").await?;
+            if ids_of(&health["brokers_without_vote"]).contains(&broker) {
+                let operation = format!("DELETE /admin/brokers/{broker}/drain");
+                self.call(broker, &operation, NO_BODY).await?;
+            }
+        }
         Ok(())
     }
 

@@ -330,6 +330,7 @@ impl Run {
             Action::CancelMoves => self.cancel_moves(topic).await,
             Action::Elect(protocol) => self.elect(topic, protocol).await,
             Action::Drain(is_on) => {
+                self.caller.drained.lock().unwrap().insert(via);
                 self.switch(&format!("/admin/brokers/{via}/drain"), is_on)
                     .await
             }
