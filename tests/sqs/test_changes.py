@@ -8,7 +8,14 @@ from contextlib import closing
 import pytest
 from botocore.exceptions import ClientError
 from cluster import eventually
-from deployment import EVERYTHING, Deployment, connect, error_of, receive, redrive_policy
+from deployment import (
+    EVERYTHING,
+    Deployment,
+    connect,
+    error_of,
+    receive,
+    redrive_policy,
+)
 
 
 def test_of_concurrent_creations_with_different_attributes_one_succeeds(site: Deployment) -> None:
