@@ -139,6 +139,8 @@ pub enum Feature {
     ClientCertificates,
     /// A topic can be an SQS queue. Coordinators accept superseded receipts, and skip jobs.
     SqsQueues,
+    /// Followers accept the idempotency keys of deleted records.
+    SkippedKeys,
 }
 
 impl Feature {
@@ -208,6 +210,7 @@ impl Feature {
             | Self::NewerKafkaSettings
             | Self::ClientCertificates
             | Self::SqsQueues
+            | Self::SkippedKeys
             | Self::ReservedSelectors => 10,
         }
     }

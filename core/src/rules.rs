@@ -220,6 +220,8 @@ pub enum Weakening {
     AnyLogContinued,
     /// A follower serves readers from a log that may still have to start over.
     OldLogRead,
+    /// A follower that skips deleted records does not learn their idempotency keys.
+    SkippedKeysForgotten,
     /// A replica removes tombstones and markers before the others have compacted past them.
     TombstonesRemovedAlone,
     /// A repair replaces only the corrupt part of a compacted log, however far its source has

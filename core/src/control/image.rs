@@ -353,6 +353,11 @@ impl Image {
         self.feature_level >= feature.level()
     }
 
+    /// Returns whether every broker knows a feature, even if the level does not include it yet.
+    pub fn all_support(&self, feature: Feature) -> bool {
+        self.has(feature) || self.brokers.values().all(|it| it.supports(feature))
+    }
+
     /// Returns the existing topic with that name.
     pub fn topic_by_name(&self, name: &TopicName) -> Option<(TopicId, &Arc<TopicEntry>)> {
         self.topics.named(name)

@@ -18,7 +18,21 @@ use std::borrow::Cow;
 enum Cut {
     Nothing,
     Truncate(Offset),
-    Reset(Offset),
+    /// Empties the log, so that it continues at an offset. The receipts below `matched` stay.
+    Reset {
+        at: Offset,
+        matched: Offset,
+    },
+}
+
+impl Cut {
+    fn start_over(item: &ReplicateItem) -> Self {
+        let matched = item.skipped.as_ref().map_or(0, |skipped| skipped.from);
+        Self::Reset {
+            at: item.from,
+            matched: matched.min(item.from),
+        }
+    }
 }
 
 impl Replicas {
@@ -192,7 +206,7 @@ impl Replicas {
         }
 
         let cut = match new.first() {
-            None | Some(_) if starts_over => Cut::Reset(item.from),
+            None | Some(_) if starts_over => Cut::start_over(item),
             None => Cut::Nothing,
             Some(first) => match cut_for(log, first) {
                 Ok(cut) => cut,
@@ -214,6 +228,7 @@ impl Replicas {
             self.published_at = Some(self.now);
         }
         self.append_from_leader(item.partition, cut, &new);
+        self.learn_skipped_keys(item);
         self.acknowledge_item(item)
     }
 
@@ -299,7 +314,7 @@ impl Replicas {
         held: usize,
     ) -> ReplicateOutcome {
         if starts_over {
-            self.append_from_leader(item.partition, Cut::Reset(item.from), &[]);
+            self.append_from_leader(item.partition, Cut::start_over(item), &[]);
         }
 
         let held_part = ReplicateItem {
@@ -345,9 +360,9 @@ impl Replicas {
                 self.receipts.truncate(partition, to);
                 write.truncate_to = Some(to);
             }
-            Cut::Reset(at) => {
+            Cut::Reset { at, matched } => {
                 log.reset(write_id, at);
-                self.receipts.truncate(partition, 0);
+                self.receipts.truncate(partition, matched);
                 write.reset_to = Some(at);
             }
         }
@@ -550,7 +565,10 @@ fn cut_for(log: &Log, first: &Batch) -> Result<Cut, Offset> {
     if log.is_empty() {
         // The log is empty, so nothing is lost by restarting it at the first offset of the leader's
         // batch.
-        return Ok(Cut::Reset(base_offset));
+        return Ok(Cut::Reset {
+            at: base_offset,
+            matched: base_offset,
+        });
     }
     if base_offset < log.high_watermark {
         return Err(base_offset);

@@ -10,10 +10,13 @@ use super::window::{Outstanding, Sent, Window};
 use super::writes::LARGE_BYTES;
 use super::{Action, PushId, Replicas};
 use crate::Mono;
+use crate::control::image::Image;
+use crate::feature::Feature;
 use crate::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use crate::limits::{LOADS_MAX, REPLICATE_BYTES_MAX, REPLICATE_ITEM_BYTES};
-use crate::peer::messages::{ReplicateItem, ReplicateRequest};
+use crate::peer::messages::{ReplicateItem, ReplicateRequest, Skipped};
 use crate::record::Batch;
+use crate::rules::Weakening;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The link to one broker.
@@ -95,7 +98,7 @@ impl Link {
         // not arrive.
         let is_slow = |item: &ReplicateItem| {
             self.is_failing()
-                || batch_bytes(item) >= LARGE_BYTES
+                || item.body_length() >= LARGE_BYTES
                 || self.window.has_large_item(item.partition)
         };
 
@@ -286,7 +289,7 @@ impl Replicas {
             .collect();
         let sizes: BTreeMap<_, _> = items
             .iter()
-            .map(|item| (item.partition, batch_bytes(item)))
+            .map(|item| (item.partition, item.body_length()))
             .collect();
 
         // The batches that did not fit may follow in the next request.
@@ -322,7 +325,10 @@ impl Replicas {
         let loaded = items
             .iter()
             .filter(|item| link.loads.contains_key(&item.partition));
-        loaded.filter(is_throttled).map(batch_bytes).sum()
+        loaded
+            .filter(is_throttled)
+            .map(ReplicateItem::body_length)
+            .sum()
     }
 
     fn sent(&self, link: &Link, item: &ReplicateItem) -> Option<Sent> {
@@ -376,7 +382,7 @@ impl Replicas {
                     break;
                 }
                 Next::Item(item) => {
-                    space = space.saturating_sub(batch_bytes(&item) + REPLICATE_ITEM_BYTES);
+                    space = space.saturating_sub(item.body_length() + REPLICATE_ITEM_BYTES);
                     items.push(item);
                     // A request will now be sent anyway, so add the postponed high watermark
                     // updates to it.
@@ -469,13 +475,26 @@ impl Replicas {
             }
         }
 
-        if !is_first && space < REPLICATE_ITEM_BYTES {
+        // Idempotency keys outlive their records, so a follower that skips records needs theirs.
+        let unmatched = progress.matched.unwrap_or(0)..progress.next;
+        let is_understood = |image: &Image| image.all_support(Feature::SkippedKeys);
+        let needs_keys = progress.next <= log.start
+            && !unmatched.is_empty()
+            && self.image.as_deref().is_some_and(is_understood)
+            && !self.rules.without(Weakening::SkippedKeysForgotten);
+        let skipped = match needs_keys {
+            true => self.receipts.skipped(self.now, partition, unmatched),
+            false => None,
+        };
+
+        let fixed_bytes = REPLICATE_ITEM_BYTES + skipped.as_ref().map_or(0, Skipped::link_length);
+        if !is_first && space < fixed_bytes {
             return Next::NoSpace;
         }
-        let limit = if is_first {
+        let limit = if is_first && skipped.is_none() {
             None
         } else {
-            Some(space - REPLICATE_ITEM_BYTES)
+            Some(space.saturating_sub(fixed_bytes))
         };
 
         let attach = |batch: &Batch| self.receipts.attach(self.now, partition, batch);
@@ -519,7 +538,10 @@ impl Replicas {
         let may_pipeline = progress.matched == Some(progress.next) && progress.load == Load::No;
         let end = batches.last().map_or(progress.next, Batch::end_offset);
         progress.sent_end = may_pipeline.then_some(end);
-        Next::Item(item(partition, log, progress.next, batches))
+        Next::Item(ReplicateItem {
+            skipped,
+            ..item(partition, log, progress.next, batches)
+        })
     }
 }
 
@@ -541,10 +563,6 @@ fn take_batches(batches: impl Iterator<Item = Batch>, limit: Option<usize>) -> V
     taken
 }
 
-fn batch_bytes(item: &ReplicateItem) -> usize {
-    item.batches.iter().map(Batch::link_length).sum()
-}
-
 fn item(partition: TopicPartition, log: &Log, from: Offset, batches: Vec<Batch>) -> ReplicateItem {
     ReplicateItem {
         partition,
@@ -554,5 +572,6 @@ fn item(partition: TopicPartition, log: &Log, from: Offset, batches: Vec<Batch>)
         batches,
         high_watermark: log.high_watermark,
         log_start: log.start,
+        skipped: None,
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! A replica adds receipts when it appends their batch, and removes them if the batch is truncated.
 //! A new leader therefore knows every committed key. Retention and compaction do not remove
-//! receipts.
+//! receipts, and a follower that skips deleted records is sent theirs.
 //!
 //! One index covers all partitions. This detects a request that reuses a key for different records,
 //! even if those records go to another partition.
@@ -14,6 +14,7 @@ use crate::Mono;
 use crate::dedup::{KeyHash, KeyUse, Receipt, Receipts, StoredReceipts, codec};
 use crate::ids::{Offset, TopicId, TopicPartition};
 use crate::limits::{DEDUP_BYTES_MAX, REPLICATE_BODY_BYTES_MAX, REPLICATE_ITEM_BYTES};
+use crate::peer::messages::{ReplicateItem, Skipped};
 use crate::record::Batch;
 use crate::rules::Weakening;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +29,8 @@ const SWEEP_MS: u64 = 1_000;
 
 // Check at compile time that all receipts of a broker fit in one replication request. Compaction
 // can replace any number of batches with one placeholder, a gap batch. The gap batch is then
-// replicated with the receipts of all those batches.
+// replicated with the receipts of all those batches. The receipts of deleted records are also sent
+// together.
 const _: () = assert!(
     DEDUP_BYTES_MAX / RECEIPT_WEIGHT * codec::RECEIPT_BYTES + 4 * REPLICATE_ITEM_BYTES
         <= REPLICATE_BODY_BYTES_MAX,
@@ -224,15 +226,38 @@ impl Table {
     /// Returns a copy of the batch for sending to a follower. The copy carries the batch's
     /// unexpired idempotency key receipts, with the remaining time of their deduplication window.
     pub(super) fn attach(&self, now: Mono, partition: TopicPartition, batch: &Batch) -> Batch {
-        let rows = self
-            .within(partition, batch.base_offset()..batch.end_offset())
-            .map(|id| &self.rows[&id]);
+        let offsets = batch.base_offset()..batch.end_offset();
+        let receipts = self.unexpired(now, partition, offsets);
+        batch.clone().with_receipts(&receipts)
+    }
+
+    /// Returns the receipts for a follower whose log matches below `skipped`, and that is to continue
+    /// after it. Returns `None` if there is nothing to send, and nothing for the follower to keep.
+    pub(super) fn skipped(
+        &self,
+        now: Mono,
+        partition: TopicPartition,
+        skipped: Range<Offset>,
+    ) -> Option<Skipped> {
+        self.within(partition, 0..skipped.end).next()?;
+        Some(Skipped {
+            from: skipped.start,
+            receipts: self.unexpired(now, partition, skipped),
+        })
+    }
+
+    fn unexpired(
+        &self,
+        now: Mono,
+        partition: TopicPartition,
+        offsets: Range<Offset>,
+    ) -> Vec<Receipts> {
+        let rows = self.within(partition, offsets).map(|id| &self.rows[&id]);
         let live = rows.filter(|row| row.until > now).map(|row| Receipts {
             left_ms: u32::try_from(row.until - now).unwrap_or(u32::MAX),
             ..row.receipts.clone()
         });
-
-        batch.clone().with_receipts(&live.collect::<Vec<_>>())
+        live.collect()
     }
 
     /// Iterates over the unexpired receipts of an idempotency key. A request may be split into
@@ -311,6 +336,28 @@ impl Replicas {
             remembered: self.receipts.by_key.len(),
             bytes: self.receipts.bytes,
             evicted: self.receipts.evicted,
+        }
+    }
+
+    /// Stores those receipts of deleted records that an item carries and this replica lacks.
+    pub(super) fn learn_skipped_keys(&mut self, item: &ReplicateItem) {
+        let partition = item.partition;
+        let (Some(skipped), Some(replica)) = (&item.skipped, self.replicas.get_mut(&partition))
+        else {
+            return;
+        };
+
+        // The item's first batch may begin before the leader's log start, and has its own receipts.
+        let is_lacking = |receipts: &&Receipts| {
+            let offset = receipts.base_offset;
+            let first_held = || self.receipts.within(partition, offset..offset + 1).next();
+            offset < item.from && first_held().is_none()
+        };
+        let lacking: Vec<_> = skipped.receipts.iter().filter(is_lacking).collect();
+        for receipts in lacking {
+            let stored = self.receipts.enter(self.now, partition, receipts.clone());
+            let write = self.writes.stage(partition, &mut replica.log);
+            write.receipts.push(stored);
         }
     }
 

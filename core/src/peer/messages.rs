@@ -1,6 +1,7 @@
 //! Messages between brokers on the peer listener. All are authenticated with the cluster secret.
 
 use crate::control::image::{Image, ImageHash, Op};
+use crate::dedup::Receipts;
 use crate::ids::{
     At, BrokerEpoch, BrokerId, ClusterId, ControllerEpoch, LeaderEpoch, Offset, PartEpoch, RunId,
     Start, StorageId, TopicPartition,
@@ -421,6 +422,17 @@ pub struct ReplicateItem {
     pub high_watermark: Offset,
     /// The first offset that the leader's log retains.
     pub log_start: Offset,
+    /// Present if the follower may lack deleted records, and the partition has idempotency keys.
+    pub skipped: Option<Skipped>,
+}
+
+/// What remains of records that the leader has deleted before a follower could copy them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Skipped {
+    /// Below this offset, the follower's log is known to match the leader's.
+    pub from: Offset,
+    /// The idempotency keys from there up to the item's batches.
+    pub receipts: Vec<Receipts>,
 }
 
 /// Follower to leader: the response to a replication request.

@@ -6,16 +6,21 @@
 //! · previous epoch u32 · high watermark u64 · log start u64 · length of the batches u32 ·
 //! batches`. Each batch is encoded as [`crate::record`] specifies. If a batch has deduplication
 //! receipts, which record the idempotency keys of its requests, they precede the batch.
+//!
+//! The batches may begin with the keys of deleted records: `PSS1 · from u64 · count u32 · receipts`.
 
+use crate::dedup::codec;
 use crate::ids::{BrokerEpoch, LeaderEpoch, TopicId, TopicPartition};
 use crate::limits::{REPLICATE_BODY_BYTES_MAX, REPLICATE_ITEM_BYTES};
-use crate::peer::messages::{ReplicateItem, ReplicateRequest};
+use crate::peer::messages::{ReplicateItem, ReplicateRequest, Skipped};
 use crate::record::{Batch, BatchError};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use uuid::Uuid;
 
 const REQUEST_BYTES: usize = 20;
 const ITEM_BYTES: usize = 56;
+const SKIPPED_MAGIC: &[u8; 4] = b"PSS1";
+const SKIPPED_HEAD_BYTES: usize = 16;
 /// Copying a batch up to this size costs less than handling it as a piece of its own.
 const COPIED_BYTES_MAX: usize = 4 << 10;
 const _: () = assert!(
@@ -55,12 +60,56 @@ pub enum ReplicateDecodeError {
         /// Index of the item, from 0.
         item: usize,
     },
+    /// The idempotency keys of an item's deleted records are malformed.
+    #[error("the idempotency keys of item {item} are malformed")]
+    Skipped {
+        /// Index of the item, from 0.
+        item: usize,
+    },
+}
+
+impl Skipped {
+    /// Returns the encoded size in bytes.
+    pub(crate) fn link_length(&self) -> usize {
+        SKIPPED_HEAD_BYTES + self.receipts.iter().map(codec::length).sum::<usize>()
+    }
+
+    fn put(&self, out: &mut BytesMut) {
+        out.put_slice(SKIPPED_MAGIC);
+        out.put_u64_le(self.from);
+        out.put_u32_le(field(self.receipts.len()));
+        for receipts in &self.receipts {
+            codec::put(receipts, out);
+        }
+    }
+
+    /// Decodes what follows the magic bytes.
+    fn parse(mut bytes: &[u8]) -> Option<Self> {
+        let from = bytes.try_get_u64_le().ok()?;
+        let count = bytes.try_get_u32_le().ok()?;
+        let receipts = (0..count).map(|_| codec::take(&mut bytes));
+        Some(Self {
+            from,
+            receipts: receipts.collect::<Option<_>>()?,
+        })
+    }
+}
+
+impl ReplicateItem {
+    /// Returns the encoded size of the batches and of all idempotency keys, in bytes.
+    pub(crate) fn body_length(&self) -> usize {
+        let batches: usize = self.batches.iter().map(Batch::link_length).sum();
+        batches + self.skipped.as_ref().map_or(0, Skipped::link_length)
+    }
+}
+
+fn field(length: usize) -> u32 {
+    u32::try_from(length).expect("requests are bounded by limits")
 }
 
 /// Returns the pieces that make up the request's bytes. A large batch is a piece of its own, so that
 /// it is not copied.
 pub fn encode(request: &ReplicateRequest) -> Vec<Bytes> {
-    let batches = |item: &ReplicateItem| item.batches.iter().map(Batch::link_length).sum::<usize>();
     let is_copied = |batch: &&Batch| batch.bytes().len() <= COPIED_BYTES_MAX;
     let copied = request
         .items
@@ -72,7 +121,6 @@ pub fn encode(request: &ReplicateRequest) -> Vec<Bytes> {
     let mut pieces = Vec::new();
     let mut bytes =
         BytesMut::with_capacity(REQUEST_BYTES + ITEM_BYTES * request.items.len() + copied_bytes);
-    let field = |length: usize| u32::try_from(length).expect("requests are bounded by limits");
     bytes.put_u64_le(request.from_epoch.0);
     bytes.put_u64_le(request.to_epoch.0);
     bytes.put_u32_le(field(request.items.len()));
@@ -84,7 +132,10 @@ pub fn encode(request: &ReplicateRequest) -> Vec<Bytes> {
         bytes.put_u32_le(item.prev_epoch.0);
         bytes.put_u64_le(item.high_watermark);
         bytes.put_u64_le(item.log_start);
-        bytes.put_u32_le(field(batches(item)));
+        bytes.put_u32_le(field(item.body_length()));
+        if let Some(skipped) = &item.skipped {
+            skipped.put(&mut bytes);
+        }
         for batch in &item.batches {
             batch.put_receipts(&mut bytes);
             if is_copied(&batch) {
@@ -158,6 +209,12 @@ fn decode_item(bytes: &mut Bytes, item: usize) -> Result<ReplicateItem, Replicat
     let length = usize::try_from(bytes.get_u32_le()).unwrap_or(usize::MAX);
     need(bytes, length)?;
     let mut body = bytes.split_to(length);
+    let mut skipped = None;
+    if let Some(rest) = body.strip_prefix(SKIPPED_MAGIC) {
+        let found = Skipped::parse(rest).ok_or(ReplicateDecodeError::Skipped { item })?;
+        body.advance(found.link_length());
+        skipped = Some(found);
+    }
     let mut batches: Vec<Batch> = Vec::new();
     let mut end = from;
     while !body.is_empty() {
@@ -177,6 +234,7 @@ fn decode_item(bytes: &mut Bytes, item: usize) -> Result<ReplicateItem, Replicat
         batches,
         high_watermark,
         log_start,
+        skipped,
     })
 }
 
@@ -184,7 +242,9 @@ fn decode_item(bytes: &mut Bytes, item: usize) -> Result<ReplicateItem, Replicat
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::dedup::{KeyHash, KeyUse, Layout, Receipt, Receipts};
     use crate::record::{BatchBuilder, ValueKind};
+    use crate::wire::admin::Partitioner;
     use proptest::prelude::*;
 
     fn encode(request: &ReplicateRequest) -> Bytes {
@@ -200,6 +260,26 @@ mod tests {
             builder.push(Some(b"k"), b"", ValueKind::Bytes, &value);
         }
         builder.build(base_offset, LeaderEpoch(epoch), 9).unwrap()
+    }
+
+    fn receipts(count: u32) -> Receipts {
+        let topic = TopicId(Uuid::from_u128(1));
+        let receipt = |piece: u32| Receipt {
+            key: KeyHash::new(topic, None, "key"),
+            used: KeyUse {
+                fingerprint: 2,
+                layout: Layout::new(Partitioner::Crc32c, 3),
+            },
+            piece,
+            delta: piece,
+        };
+        Receipts {
+            topic,
+            base_offset: 4,
+            timestamp_ms: 5,
+            left_ms: 6,
+            list: (0..count).map(receipt).collect(),
+        }
     }
 
     fn request(shape: &[(u128, u32, u32, u64, Vec<u32>)]) -> ReplicateRequest {
@@ -221,6 +301,10 @@ mod tests {
                 batches: batches.collect(),
                 high_watermark: from / 2,
                 log_start: from / 3,
+                skipped: (epoch % 2 == 0).then(|| Skipped {
+                    from: from / 4,
+                    receipts: counts.iter().map(|count| receipts(*count)).collect(),
+                }),
             }
         });
         ReplicateRequest {

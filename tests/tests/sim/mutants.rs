@@ -43,6 +43,8 @@ macro_rules! mutants {
             // This simulator has no compaction. `process/compaction.rs` weakens whole brokers.
             Weakening::AnyLogContinued | Weakening::TombstonesRemovedAlone => (),
             Weakening::RepairMixesLogs | Weakening::OldLogRead => (),
+            // `make simulate WEAKEN=SkippedKeysForgotten` finds this one.
+            Weakening::SkippedKeysForgotten => (),
         };
     };
 }

@@ -63,9 +63,8 @@ impl Service {
     /// Returns whether every broker understands the requests of `feature`. This does not raise the
     /// level, so it suits requests that store nothing.
     pub(crate) fn all_support(&self, feature: Feature) -> bool {
-        self.current_image().is_some_and(|image| {
-            image.has(feature) || image.brokers.values().all(|it| it.supports(feature))
-        })
+        let image = self.current_image();
+        image.is_some_and(|image| image.all_support(feature))
     }
 
     /// Requests the feature level at which coordinators store which records were jobs of a queue.

@@ -47,6 +47,7 @@ fn push_gap(world: &mut World, from: Offset, high_watermark: Offset) -> Offset {
         batches: vec![batch.gap_after(None)],
         high_watermark,
         log_start: 0,
+        skipped: None,
     };
     let epoch = |id| world.image.brokers[&BrokerId(id)].broker_epoch;
     let request = ReplicateRequest {

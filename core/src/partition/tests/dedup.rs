@@ -2,8 +2,10 @@
 //! only once, even if the leader changes.
 
 use super::super::*;
+use super::trims::trim;
 use super::world::*;
 use crate::dedup::{Claim, KeyHash, KeyUse, Layout};
+use crate::feature::Feature;
 use crate::wire::admin::Partitioner;
 use proptest::prelude::*;
 
@@ -133,6 +135,66 @@ fn a_new_replica_learns_the_keys_of_records_that_were_compacted_away() {
         published(&mut world, 3, 0, keyed(claim("b", 1))),
         Ok((2, true))
     );
+}
+
+/// Returns a cluster whose followers accept the keys of deleted records.
+fn upgraded() -> World {
+    let mut world = settled(1);
+    world.edit(|image| image.feature_level = Feature::SkippedKeys.level());
+    world.learn_all();
+    world
+}
+
+fn publish_keys(world: &mut World, keys: &[&str]) {
+    for key in keys {
+        published(world, 1, 0, keyed(claim(key, 1))).unwrap();
+    }
+}
+
+/// Lets broker 3 catch up and lead, and checks that it knows the offset of each key.
+fn assert_learned_by_3(world: &mut World, keys: &[&str]) {
+    world.run(8_000);
+    assert_eq!(world.isr(), [1, 2, 3]);
+    assert_eq!(
+        world.nodes[&3].receipts.len(),
+        world.nodes[&1].receipts.len()
+    );
+    world.elect(3);
+    world.run(500);
+    for (key, offset) in keys.iter().zip((0..).step_by(2)) {
+        let repeat = published(world, 3, 0, keyed(claim(key, 1)));
+        assert_eq!(repeat, Ok((offset, true)), "{key}");
+    }
+}
+
+#[test]
+fn a_new_replica_learns_the_keys_of_deleted_records() {
+    // The log starts inside a batch, between two, or at its end.
+    for start in 1..=6 {
+        let mut world = upgraded();
+        publish_keys(&mut world, &["a", "b", "c"]);
+        trim(&mut world, start);
+        world.run(500);
+        world.wipe(3);
+        restart(&mut world, 3);
+        assert_learned_by_3(&mut world, &["a", "b", "c"]);
+    }
+}
+
+#[test]
+fn a_replica_that_falls_behind_the_log_start_keeps_its_keys_and_learns_the_others() {
+    for start in 3..=6 {
+        let mut world = upgraded();
+        publish_keys(&mut world, &["a"]);
+        world.cut.insert((1, 3));
+        world.publish(1, keyed(claim("b", 1)), Acks::All);
+        world.run(20_000);
+        assert_eq!(world.isr(), [1, 2]);
+        publish_keys(&mut world, &["c"]);
+        trim(&mut world, start);
+        world.cut.clear();
+        assert_learned_by_3(&mut world, &["a", "b", "c"]);
+    }
 }
 
 #[test]

@@ -305,6 +305,7 @@ fn probe(
         batches,
         high_watermark: 0,
         log_start: 0,
+        skipped: None,
     };
     let epoch_of = |id| world.image.brokers[&BrokerId(id)].broker_epoch;
     ReplicateRequest {
@@ -861,6 +862,7 @@ fn of_a_gap_a_follower_takes_what_its_log_lacks() {
         batches: vec![gap],
         high_watermark: 5,
         log_start: 0,
+        skipped: None,
     };
     let epoch = |id| world.image.brokers[&BrokerId(id)].broker_epoch;
     let request = ReplicateRequest {

@@ -17,7 +17,7 @@ fn with_a_batch() -> World {
     world
 }
 
-fn trim(world: &mut World, to: Offset) {
+pub(super) fn trim(world: &mut World, to: Offset) {
     let leader_epoch = world.view(1).leader_epoch;
     world.step(
         1,
