@@ -89,3 +89,15 @@ def test_a_long_poll_without_a_coordinator_returns_no_messages() -> None:
 
         assert error_of(sqs.receive_message, QueueUrl=url) in ("ServiceUnavailable", "InternalError")
         assert "Messages" not in sqs.receive_message(QueueUrl=url, WaitTimeSeconds=1)
+
+
+def test_a_visibility_batch_may_name_a_message_twice(site: Deployment) -> None:
+    url = site.create("twice")
+    site.sqs.send_message(QueueUrl=url, MessageBody="job")
+    [message] = receive(site.sqs, url, 1)
+
+    entries = [{"Id": name, "ReceiptHandle": message["ReceiptHandle"], "VisibilityTimeout": 0} for name in "ab"]
+    changed = site.sqs.change_message_visibility_batch(QueueUrl=url, Entries=entries)
+
+    assert [entry["Id"] for entry in changed["Successful"]] == ["a", "b"]
+    assert receive(site.sqs, url, 1)[0]["MessageId"] == message["MessageId"]

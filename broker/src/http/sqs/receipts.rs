@@ -99,10 +99,14 @@ impl SqsCall<'_> {
         };
         let parsed: Vec<_> = entries.iter().map(parse).collect();
 
+        // If a batch names a message several times, the last entry counts.
+        let valid = parsed.iter().flatten();
+        let timeouts = BTreeMap::from_iter(valid.map(|(seconds, receipt)| (*receipt, *seconds)));
+
         // The empty entry has the caller authorized even if no handle is valid.
         let mut by_timeout = BTreeMap::from([(0, Vec::new())]);
-        for (seconds, receipt) in parsed.iter().flatten() {
-            by_timeout.entry(*seconds).or_default().push(*receipt);
+        for (receipt, seconds) in timeouts {
+            by_timeout.entry(seconds).or_default().push(receipt);
         }
         let mut changes = Vec::new();
         for (seconds, receipts) in by_timeout {
