@@ -76,6 +76,27 @@ async fn readers_resume_after_switching_over_and_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_promoted_mirror_verifies_its_own_id_if_that_has_the_time_of_a_doubted_one() {
+    let (source, target) = clusters(one_broker).await;
+    let before_records_ms = jiff::Timestamp::now().as_millisecond();
+    create(&source, json!({"name": "t"})).await;
+    publish(&source, "t", 0..1).await;
+    copy(&source, &target).await;
+    promote(&source, &target).await;
+
+    // A stream issues such an id until it has verified the source's id from which it resumed.
+    let url = format!("{}/topics/t/stream?format=compact", target.url(1));
+    let mut stream = EventStream::open(&url, "").await.unwrap();
+    let id = stream.next_of("record", WAIT_MAX).await.unwrap().id;
+    let (offsets, _) = id.split_once('~').unwrap();
+    let doubted = format!("{offsets}~{before_records_ms}");
+
+    let mut resumed = EventStream::open(&url, &doubted).await.unwrap();
+    let gap = resumed.next_of("gap", WAIT_MAX).await.unwrap();
+    assert_eq!(gap.data["reason"], "truncated");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn readers_that_were_ahead_of_a_forced_promotion_resume_at_its_end() {
     let (source, target) = clusters(one_broker).await;
     create(&source, json!({"name": "t"})).await;

@@ -51,7 +51,7 @@ impl KnownLosses {
         // A promoted mirror does not know when its source has lost records.
         let inherited = topic.entry.mirroring.inherited.as_deref();
         let is_of_source = inherited.is_some_and(|it| id.is_inherited(it));
-        let is_recent = written_ms > self.known.last_ms(topic.id);
+        let is_recent = written_ms > self.known.last_with_source_ms(topic.id);
         if !is_of_source && (is_recent || id.is_foreign_to(topic.id)) {
             return None;
         }
