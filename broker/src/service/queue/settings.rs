@@ -9,17 +9,15 @@ use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, invalid_name};
 use crate::service::groups::coordinator::coordinator_deadline;
 use crate::service::queue::dead_letters::{principal_to_store, work_status};
-use crate::service::read::offsets::find_offset;
+use crate::service::read::offsets::ends_of;
 use crate::service::topics::Topic;
-use futures::future::try_join_all;
 use pubsub_core::access::Identity;
 use pubsub_core::feature::Feature;
 use pubsub_core::group::requests;
 use pubsub_core::group::work::warnings::{self, Before};
 use pubsub_core::group::work::{Begin, Condition, DeadLetters, Lookback, SettingsChange};
-use pubsub_core::ids::{GroupId, Offset, TopicName};
+use pubsub_core::ids::{GroupId, TopicName};
 use pubsub_core::limits::{WORK_CONDITION_BYTES_MAX, WORK_CONDITIONS_MAX};
-use pubsub_core::peer::Start;
 use pubsub_core::selector::Selector;
 use pubsub_core::sqs;
 use pubsub_core::wire::work::{BeginAt, WorkSettings, WorkStatus};
@@ -92,16 +90,6 @@ pub(crate) async fn configure(
         })
     };
     cx.audit_if_forbidden("group.configure", group.as_str(), configuration.await)
-}
-
-/// Returns the end offset of each partition.
-pub(in crate::service) async fn ends_of(
-    service: &Service,
-    topic: &Topic,
-) -> ServiceResult<Vec<Offset>> {
-    let ends = (0..topic.partitions())
-        .map(|partition| find_offset(service, topic, partition, Start::Latest));
-    try_join_all(ends).await
 }
 
 /// Checks that every broker that can be the coordinator knows the requested settings.

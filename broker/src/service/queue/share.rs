@@ -5,11 +5,11 @@ mod records;
 pub(crate) mod session;
 
 use super::no_result;
-use super::settings::ends_of;
 use crate::service::Service;
 use crate::service::context::SYSTEM;
 use crate::service::error::{ServiceResult, unavailable};
 use crate::service::groups::coordinator::coordinator_deadline;
+use crate::service::read::offsets::ends_of;
 use crate::service::read::offsets::{leader_view, search_time};
 use crate::service::topics::Topic;
 use futures::future::{join_all, try_join_all};

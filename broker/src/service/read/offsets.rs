@@ -8,6 +8,7 @@ use crate::service::read::fetch::{Cursor, Reading, WAIT_MAX, candidates, nobody}
 use crate::service::router::Operation;
 use crate::service::router::attempts::{Attempts, Destination};
 use crate::service::topics::Topic;
+use futures::future::try_join_all;
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use pubsub_core::isolation::Isolation;
 use pubsub_core::partition::Epochs;
@@ -149,6 +150,16 @@ pub(in crate::service) async fn find_offset(
 ) -> ServiceResult<Offset> {
     let (offset, _) = resolve(service, topic, at, start, true).await?;
     Ok(offset)
+}
+
+/// Returns the end offset of each partition.
+pub(in crate::service) async fn ends_of(
+    service: &Service,
+    topic: &Topic,
+) -> ServiceResult<Vec<Offset>> {
+    let ends = (0..topic.partitions())
+        .map(|partition| find_offset(service, topic, partition, Start::Latest));
+    try_join_all(ends).await
 }
 
 /// Like [`find_offset`], but prefers this broker's replica if `by_leader` is false.

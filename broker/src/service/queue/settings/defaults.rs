@@ -1,6 +1,6 @@
 //! A group's settings for all topics that match a selector, now or later.
 
-use super::{change, ends_of, require_levels};
+use super::{change, require_levels};
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
@@ -8,6 +8,7 @@ use crate::service::groups::patterns::{allow_selectors, refusal};
 use crate::service::queue::dead_letters::principal_to_store;
 use crate::service::queue::selected::{NO_MATCH, resolve, warnings_of};
 use crate::service::queue::share::admin::may_configure_queues;
+use crate::service::read::offsets::ends_of;
 use crate::service::topics::Topic;
 use futures::future::try_join_all;
 use pubsub_core::access::{Action, What};
