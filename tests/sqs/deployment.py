@@ -7,7 +7,8 @@ import json
 import socket
 import subprocess
 import threading
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
@@ -49,9 +50,19 @@ class Balancer:
     def __init__(self, urls: list[str]) -> None:
         self._ports = [urlsplit(url).port for url in urls]
         self._turns = itertools.cycle(self._ports)
+        self._avoided: int | None = None
         self._listener = socket.create_server(("127.0.0.1", 0), backlog=512)
         self.url = f"http://127.0.0.1:{self._listener.getsockname()[1]}"
         threading.Thread(target=self._accept, daemon=True).start()
+
+    @contextmanager
+    def avoiding(self, url: str) -> Iterator[None]:
+        """Pass no new connection to a broker, as a Service does while a pod is not ready."""
+        self._avoided = urlsplit(url).port
+        try:
+            yield
+        finally:
+            self._avoided = None
 
     def _accept(self) -> None:
         with suppress(OSError):
@@ -63,6 +74,8 @@ class Balancer:
         first = next(self._turns)
         with client:
             for port in [first, *self._ports]:
+                if port == self._avoided:
+                    continue
                 with suppress(ConnectionRefusedError), socket.create_connection(("127.0.0.1", port)) as broker:
                     responses = threading.Thread(target=_copy, args=[broker, client], daemon=True)
                     responses.start()
@@ -97,8 +110,8 @@ class Deployment:
 
     def __init__(self, brokers: int = 1) -> None:
         self.cluster = Cluster(brokers, auth="on", PUBSUB_SQS="true", PUBSUB_SQS_SECRET="sqs-secret-for-tests-only")
-        self._balancer = Balancer(self.cluster.urls)
-        self.url = self._balancer.url
+        self.balancer = Balancer(self.cluster.urls)
+        self.url = self.balancer.url
         self.key = self.new_key("grant", "everything", *EVERYTHING)
         self.sqs = self.client(self.key)
         self.http = httpx.Client(base_url=self.url, headers=_bearer(self.key.token), trust_env=False, timeout=30)
@@ -145,7 +158,7 @@ class Deployment:
 
     def close(self) -> None:
         self.http.close()
-        self._balancer.close()
+        self.balancer.close()
         self.cluster.close()
 
 

@@ -60,11 +60,14 @@ def each_broker_killed(site: Deployment, before: Callable[[int], None] | None = 
     for turn in range(len(site.cluster.urls)):
         if before:
             before(turn)
-        site.cluster.kill(turn + 1)
-        try:
-            yield turn
-        finally:
-            site.cluster.heal()
+        # A dying process still accepts a connection for a moment. That would end a Celery worker
+        # without the guide's workaround, like any other new connection that fails.
+        with site.balancer.avoiding(site.cluster.url(turn + 1)):
+            site.cluster.kill(turn + 1)
+            try:
+                yield turn
+            finally:
+                site.cluster.heal()
         eventually("the cluster is healthy", lambda: _is_healthy(site), DEADLINE)
 
 
