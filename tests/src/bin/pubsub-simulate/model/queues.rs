@@ -180,7 +180,7 @@ impl Run {
     /// are delivered again.
     pub(super) async fn retake_if_compacted(&mut self, topic: usize) -> Result<()> {
         for queue in 0..2 {
-            while self.topics[topic].compact && self.topics[topic].queues[queue].has_waiting() {
+            while self.topics[topic].compact && self.topics[topic].must_redeliver(queue) {
                 ensure!(
                     self.topics[topic].must_deliver(queue),
                     "a job waits for a retry behind its own key"

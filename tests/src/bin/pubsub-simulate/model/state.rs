@@ -333,6 +333,14 @@ impl Topic {
         })
     }
 
+    /// Returns whether a job is waiting that the queue may not skip. A tombstone can wait too, if it
+    /// did not fit into a response.
+    pub(super) fn must_redeliver(&self, queue: usize) -> bool {
+        self.queues[queue].jobs.iter().any(|(position, job)| {
+            matches!(job, Job::Waiting { .. }) && !self.may_skip(queue, *position)
+        })
+    }
+
     /// Checks that a job may be delivered now, and records the delivery.
     pub(super) fn deliver(
         &mut self,
