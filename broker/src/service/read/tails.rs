@@ -5,7 +5,7 @@ mod feed;
 mod polls;
 
 use crate::service::Service;
-use crate::service::context::{Context, SYSTEM};
+use crate::service::context::Context;
 use crate::service::read::formats::current_formats;
 use crate::service::read::page::Page;
 use crate::service::topics::Topic;
@@ -209,14 +209,7 @@ pub(in crate::service) async fn subscribe_to_tail(
 
 fn start_tail(service: &Service, joining: &Joining<'_>) -> Option<Subscription> {
     let starts = joining.starts.as_ref()?;
-    let topic = joining.topic.id;
-    let key = (topic, joining.only, joining.audience);
-
-    // Without contact the tail would end at once, and the stream would start another.
-    let partitions = starts
-        .iter()
-        .map(|&(partition, _)| TopicPartition { topic, partition });
-    service.require_contact(&SYSTEM, partitions).ok()?;
+    let key = (joining.topic.id, joining.only, joining.audience);
 
     let tenant = service
         .quotas
@@ -239,7 +232,7 @@ fn start_tail(service: &Service, joining: &Joining<'_>) -> Option<Subscription> 
         key,
         tenant,
         encode: joining.encode,
-        formats: joining.audience.formats(service, topic),
+        formats: joining.audience.formats(service, joining.topic.id),
         started: Instant::now(),
         state: Mutex::new(State {
             tail: Tail::new(starts.iter().copied()),

@@ -25,7 +25,8 @@ const EVENT_BYTES: usize = 48;
 const ID_BYTES_PER_PARTITION: usize = 12;
 /// A stream that has at most this many offsets left to read may start a tail.
 const NEAR_END_OFFSETS: Offset = 500;
-/// The pause before a stream at the end of its topics tries again to subscribe.
+/// The shortest time between a stream's attempts to subscribe at the end of its topics. It also
+/// follows a success, because a tail can end at once, such as on a broker without contact.
 const SUBSCRIBE_PAUSE: Duration = Duration::from_secs(1);
 /// The shortest time between commits. Otherwise a record would cause one for every subscriber.
 const COMMIT_EVERY: Duration = Duration::from_secs(1);
@@ -155,6 +156,9 @@ impl Follower {
             }
         }
 
+        if is_near_end {
+            self.subscribe_at = Instant::now() + SUBSCRIBE_PAUSE;
+        }
         if subscriptions.len() == self.lanes.len() {
             self.order = Default::default();
             self.lanes
@@ -168,8 +172,6 @@ impl Follower {
                 next_lane: 0,
             });
             self.note_progress_at_tails();
-        } else if is_near_end {
-            self.subscribe_at = Instant::now() + SUBSCRIBE_PAUSE;
         }
         self.at_tail.is_some()
     }
