@@ -10,6 +10,7 @@ use super::parts::Log;
 use super::recover::Found;
 use super::shared::Shared;
 use super::transaction::{Change, Transaction};
+use super::tuning::SyncTime;
 use super::volume::Space;
 use pubsub_core::ids::TopicPartition;
 use rusqlite::{Connection, TransactionBehavior};
@@ -41,9 +42,7 @@ pub(super) struct Committer {
     pub(super) trimmed: BTreeSet<TopicPartition>,
     /// When the head was last flushed.
     pub(super) flushed: Option<Instant>,
-    /// An estimate of how long a disk sync takes. It is the duration of the fastest recent commit,
-    /// because such a commit spends most of its time syncing.
-    sync_time: Duration,
+    sync_time: SyncTime,
     commits: u64,
 }
 
@@ -73,7 +72,7 @@ impl Committer {
             unsaved,
             trimmed,
             flushed: None,
-            sync_time: Duration::ZERO,
+            sync_time: SyncTime::default(),
             commits: 0,
         }
     }
@@ -124,7 +123,7 @@ impl Committer {
         let committed = sql.commit();
         if committed.is_ok() {
             if is_synced {
-                self.record_sync_time(started.elapsed());
+                self.sync_time.record(started, started.elapsed());
             }
             self.replace_head(head);
             debug_assert!(
@@ -160,14 +159,6 @@ impl Committer {
         drop(transaction);
         sql.rollback()?;
         Ok(result)
-    }
-
-    /// Updates `sync_time` with the duration of a commit. The estimate drops immediately after a
-    /// faster commit, but rises only gradually after slower commits. A few large commits therefore
-    /// do not make the disk appear slow.
-    fn record_sync_time(&mut self, elapsed: Duration) {
-        let slightly_slower = self.sync_time + self.sync_time / 64 + Duration::from_micros(1);
-        self.sync_time = elapsed.min(slightly_slower);
     }
 
     /// Replaces the in-memory state of the head with the state that was just committed.
@@ -342,7 +333,8 @@ impl Turns {
         if is_usable {
             self.head_bytes
                 .store(committer.head.total_bytes(), Ordering::Relaxed);
-            let sync_us = u64::try_from(committer.sync_time.as_micros()).unwrap_or(u64::MAX);
+            let sync_time = committer.sync_time.estimate();
+            let sync_us = u64::try_from(sync_time.as_micros()).unwrap_or(u64::MAX);
             self.sync_us.store(sync_us, Ordering::Relaxed);
             *slot = Some(committer);
         }

@@ -1,7 +1,7 @@
 //! The sizes that govern the head, segments and rewrites. All are derived from the segment size, so
 //! that tests can shrink them together.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const SEGMENT_BYTES: u64 = 64 << 20;
 /// With slower syncs, a stream gets no lower threshold for direct commits. Their extra syncs would
@@ -17,6 +17,30 @@ pub(super) struct Share {
     pub(super) partitions: u64,
     /// Whether the topic's writes arrive before the earlier ones are committed.
     pub(super) is_stream: bool,
+}
+
+/// An estimate of how long a disk sync takes. It is the duration of the fastest recent commit,
+/// because such a commit spends most of its time syncing.
+#[derive(Debug, Default)]
+pub(super) struct SyncTime {
+    estimate: Duration,
+    last_started: Option<Instant>,
+}
+
+impl SyncTime {
+    pub(super) fn estimate(&self) -> Duration {
+        self.estimate
+    }
+
+    /// The estimate drops at once after a faster commit, but rises gradually, so that a few large
+    /// commits do not make the disk appear slow. It also rises with time, because a disk that has
+    /// become slow completes few commits.
+    pub(super) fn record(&mut self, started: Instant, elapsed: Duration) {
+        let previous = self.last_started.replace(started).unwrap_or(started);
+        let seconds = started.duration_since(previous).as_secs_f64().min(1.0);
+        let rise = self.estimate.mul_f64(1.0 / 64.0 + seconds) + Duration::from_micros(1);
+        self.estimate = elapsed.min(self.estimate + rise);
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -102,6 +126,23 @@ impl Tuning {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_disk_that_becomes_slow_is_noticed_within_seconds_but_one_slow_commit_is_not() {
+        let (fast, slow) = (Duration::from_millis(1), Duration::from_millis(100));
+        let mut sync_time = SyncTime::default();
+        let mut now = Instant::now();
+        let mut commit = |after: Duration, elapsed: Duration| {
+            now += after;
+            sync_time.record(now, elapsed);
+            sync_time.estimate()
+        };
+
+        assert_eq!((0..500).map(|_| commit(fast, fast)).last(), Some(fast));
+        assert!(commit(Duration::from_secs(3_600), slow) < 3 * fast);
+        assert_eq!(commit(slow, fast), fast);
+        assert_eq!((0..15).map(|_| commit(5 * slow, slow)).last(), Some(slow));
+    }
 
     #[test]
     fn a_very_slow_disk_is_spared_the_extra_syncs_of_streams_and_flush_steps() {
