@@ -24,6 +24,7 @@ pub(super) struct Load {
     /// The zone of each broker. The map is empty unless every broker in `live` and in `away` has a
     /// zone.
     zones: BTreeMap<BrokerId, String>,
+    voters: usize,
 }
 
 #[derive(Default)]
@@ -68,6 +69,7 @@ impl Load {
             live,
             away,
             zones: zones.unwrap_or_default(),
+            voters: image.voters.len(),
         }
     }
 
@@ -77,7 +79,16 @@ impl Load {
             return Ok(());
         }
         let alive = u32::try_from(self.live.len()).expect("a cluster has few brokers");
-        Err(Refusal::TooFewBrokers { wanted, alive })
+        let shortage = Refusal::TooFewBrokers { wanted, alive };
+
+        // A controller needs a majority of the voters, so fewer are live only while brokers start,
+        // stop or fail. That says nothing against the request.
+        let is_unsettled = 2 * self.live.len() <= self.voters;
+        if is_unsettled && self.live.len() + self.away.len() >= size(wanted) {
+            let detail = format!("{shortage}; retry when the others are back");
+            return Err(Refusal::NotYet { detail });
+        }
+        Err(shortage)
     }
 
     /// Checks that there are enough brokers to create a partition: enough live brokers for

@@ -89,7 +89,8 @@ pub(super) fn create(
     if extras.replicas.is_empty() {
         load.enough_for_new(config).map_err(|shortage| {
             // The caller did not ask for this many replicas, so the error must name their cause.
-            if default_factor <= default_replication_factor(image) {
+            let is_temporary = matches!(shortage, Refusal::NotYet { .. });
+            if is_temporary || default_factor <= default_replication_factor(image) {
                 return shortage;
             }
             let detail = format!(
@@ -929,12 +930,18 @@ mod tests {
             made.partitions()
                 .all(|(_, _, entry)| !entry.replicas.contains(&BrokerId(2)))
         );
-        for (image, needed) in [(without(&[1, 2], false), 2), (without(&[2], true), 3)] {
-            let refusal = command(&image, &wish(3, 2));
+        for (image, min_isr, needed) in [
+            (without(&[2], false), 3, 3),
+            (without(&[2], true), 2, 3),
+            (without(&[1, 2], true), 2, 2),
+        ] {
+            let refusal = command(&image, &wish(3, min_isr));
             assert!(
                 matches!(refusal, Err(Refusal::TooFewBrokers { wanted, .. }) if wanted == needed)
             );
         }
+        let refusal = command(&without(&[1, 2], false), &wish(3, 2));
+        assert!(matches!(refusal, Err(Refusal::NotYet { .. })));
     }
 
     #[test]
