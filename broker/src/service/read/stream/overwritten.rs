@@ -7,13 +7,11 @@ use crate::cluster::losses::Losses;
 use crate::service::Service;
 use crate::service::context::SYSTEM;
 use crate::service::error::ServiceResult;
-use crate::service::read::fetch::{Cursor, Reading};
-use crate::service::read::offsets::find_offset;
+use crate::service::read::fetch::{Cursor, Reading, nobody};
 use crate::service::read::page::Page;
 use crate::service::topics::Topic;
 use pubsub_core::group::stream::EventId;
 use pubsub_core::ids::Offset;
-use pubsub_core::peer::Start;
 use pubsub_core::record::Batch;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -128,26 +126,22 @@ async fn inspect_log(
         let cursor = Cursor::of_reader(topic.id, partition, offset, -1);
         Ok(reading.leased_page(cursor, Instant::now()).await?.0)
     };
-    let is_passed = |batch: &Batch| batch.base_offset() < next;
-    let is_newer = |batch: &Batch| batch.base_timestamp_ms() > written_ms;
-    let is_overwritten = |page: &Page| page.batches.iter().any(|it| is_passed(it) && is_newer(it));
+
+    let mut page = read(next - 1).await?;
+    if page.log_start == next {
+        page = read(next).await?;
+    }
 
     // A log that starts after `next` causes a gap of its own.
-    let last = read(next - 1).await?;
-    if last.log_end < next || last.log_start > next || last.batches.iter().any(is_passed) {
-        return Ok((last.log_end, is_overwritten(&last)));
+    if page.log_end < next || page.log_start > next {
+        return Ok((page.log_end, false));
+    }
+    if page.readable_end < next {
+        return Err(nobody(partition));
     }
 
-    // Only a retained batch that is older than the id proves that the deleted ones were older too.
-    if last.log_start > 0 {
-        let first = read(last.log_start).await?;
-        if first.batches.first().is_none_or(is_newer) {
-            return Ok((last.log_end, true));
-        }
-    }
-
-    // Compaction has removed the last batch that the stream had passed.
-    let since = Start::Timestamp(written_ms.saturating_add(1));
-    let newer = read(find_offset(service, topic, partition, since).await?).await?;
-    Ok((last.log_end, is_overwritten(&newer)))
+    // Retention or compaction may have removed the last record that the stream had passed. Only a
+    // later batch that is older than the id then proves that the record was older too.
+    let is_newer = |batch: &Batch| batch.base_timestamp_ms() > written_ms;
+    Ok((page.log_end, page.batches.first().is_none_or(is_newer)))
 }
