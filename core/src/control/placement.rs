@@ -84,7 +84,7 @@ impl Load {
         // A controller needs a majority of the voters, so fewer are live only while brokers start,
         // stop or fail. That says nothing against the request.
         let is_unsettled = 2 * self.live.len() <= self.voters;
-        if is_unsettled && self.live.len() + self.away.len() >= size(wanted) {
+        if is_unsettled && self.live_or_away() >= size(wanted) {
             let detail = format!("{shortage}; retry when the others are back");
             return Err(Refusal::NotYet { detail });
         }
@@ -99,10 +99,14 @@ impl Load {
     /// the topic with too few replicas permanently.
     pub(super) fn enough_for_new(&self, config: &StoredConfig) -> Result<(), Refusal> {
         self.enough(config.min_isr)?;
-        if self.live.len() + self.away.len() >= size(config.replication_factor) {
+        if self.live_or_away() >= size(config.replication_factor) {
             return Ok(());
         }
         self.enough(config.replication_factor)
+    }
+
+    fn live_or_away(&self) -> usize {
+        self.live.len() + self.away.len()
     }
 
     /// Chooses the live broker for a partition's next replica. `holders` are the brokers that
