@@ -36,6 +36,8 @@ async fn leaders_return_after_a_restart_and_no_publish_fails() {
     let query = format!("partitions={PARTITIONS}&replication_factor=3");
     let topic = Topic::create(&cluster, 3, "leaders", &query).await;
     await_balance(&cluster, &topic).await;
+    // Unlike HTTP, the Kafka port does not wait for a topic that its broker has not heard of yet.
+    topic.leader().await;
     let stop = Stop::default();
 
     let changes = async {
