@@ -9,6 +9,7 @@
 //! the marker too.
 
 pub mod agreement;
+pub mod expiry;
 
 use crate::ids::Offset;
 use crate::record::{Batch, BatchError, Keyed, Thinned};

@@ -319,6 +319,8 @@ pub enum Command {
         owner_uid: Option<String>,
         /// Whether to replace the topic's current owner.
         take_ownership: bool,
+        /// The time of the request, in milliseconds since 1970.
+        now_ms: i64,
     },
     /// Adds a replica on one broker to every partition of a topic. Each new replica joins the ISR
     /// once it has caught up.

@@ -141,6 +141,8 @@ pub enum Feature {
     SqsQueues,
     /// Followers accept the idempotency keys of deleted records.
     SkippedKeys,
+    /// The image holds which tombstones may have expired under a topic's earlier settings.
+    EarlierExpiry,
 }
 
 impl Feature {
@@ -211,6 +213,7 @@ impl Feature {
             | Self::ClientCertificates
             | Self::SqsQueues
             | Self::SkippedKeys
+            | Self::EarlierExpiry
             | Self::ReservedSelectors => 10,
         }
     }

@@ -17,7 +17,7 @@ pub(super) fn b(id: u32) -> BrokerId {
 }
 
 /// Returns the image after these operations, which must be valid for it.
-pub(super) fn done(image: &Image, ops: &[Op]) -> Image {
+pub(crate) fn done(image: &Image, ops: &[Op]) -> Image {
     image
         .apply(
             ops,
@@ -63,7 +63,7 @@ pub(super) fn broker(id: u32) -> BrokerEntry {
 }
 
 /// An image with `count` active brokers, all of them voters, and no topics.
-pub(super) fn image(count: u32) -> Image {
+pub(crate) fn image(count: u32) -> Image {
     let voters = (1..=count).map(|id| (BrokerId(id), storage(id))).collect();
     let mut image = Image::genesis(ClusterId(Uuid::from_u128(1)), ControllerEpoch(1), voters);
     image.brokers = (1..=count).map(|id| (BrokerId(id), broker(id))).collect();
@@ -103,6 +103,7 @@ pub(crate) fn add_topic(name: &str, min_isr: u32, replicas: &[u32]) -> Op {
         partitions: vec![partition],
         grown: false,
         created: None,
+        tombstones_expired_ms: None,
         mirroring: Default::default(),
     };
     let id = TopicId(Uuid::from_u128(name.bytes().map(u128::from).sum()));

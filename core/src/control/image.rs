@@ -117,6 +117,8 @@ pub enum Op {
     },
     /// Replaces a topic's settings.
     SetTopicConfig { id: TopicId, config: StoredConfig },
+    /// Sets a topic's `tombstones_expired_ms`. Needs [`Feature::EarlierExpiry`].
+    SetTombstonesExpired { id: TopicId, ms: i64 },
     /// Replaces a topic's mode and generation. Needs [`Feature::Mirroring`].
     SetMirroring { id: TopicId, mirroring: Mirroring },
     /// Appends partitions to a topic.
@@ -288,6 +290,10 @@ impl Image {
             Op::SetTopicConfig { id, config } => {
                 self.topics
                     .change(*id, |topic| topic.config = config.clone())?;
+            }
+            Op::SetTombstonesExpired { id, ms } => {
+                self.topics
+                    .change(*id, |topic| topic.tombstones_expired_ms = Some(*ms))?;
             }
             Op::SetMirroring { id, mirroring } => {
                 self.topics

@@ -324,6 +324,7 @@ fn internal_topic(image: &Image, name: &str, partitions: u32, target: usize) -> 
         partitions,
         grown: false,
         created: None,
+        tombstones_expired_ms: None,
         mirroring: Default::default(),
     });
     vec![Op::AddTopic { id, entry }]

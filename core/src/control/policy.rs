@@ -13,6 +13,7 @@ use super::placement::{Load, internal_topics};
 use super::{
     Command, Extras, Refusal, backups, drain, elect, grants, mirroring, moves, tenants, topics,
 };
+use crate::compaction::expiry;
 use crate::ids::{BrokerEpoch, BrokerId, PartEpoch, TopicPartition};
 use crate::peer::messages::{AlterIsr, Registration};
 use crate::rules::{Rules, Weakening};
@@ -75,17 +76,20 @@ pub(crate) fn command_after(
             change,
             owner_uid,
             take_ownership,
+            now_ms,
         } => {
             mirroring::check_growth(image, name, change)?;
             let owner_uid = owner_uid.as_deref();
             topics::alter(image, name, change, extras, owner_uid, *take_ownership)
+                .map(|change| with_expiry(image, change, *now_ms))
         }
         Command::Mirror {
             change,
             new_id,
             now_ms,
             inherited,
-        } => mirroring::change(image, change, *new_id, *now_ms, inherited.as_ref()),
+        } => mirroring::change(image, change, *new_id, *now_ms, inherited.as_ref())
+            .map(|change| with_expiry(image, change, *now_ms)),
         Command::AddReplica { name, broker } => moves::add_replica(image, name, *broker),
         Command::RemoveReplica { name, broker } => moves::remove_replica(image, name, *broker),
         Command::Reassign { name, moves } => moves::reassign(image, name, moves),
@@ -117,6 +121,14 @@ pub(crate) fn command_after(
         }
         Command::WithExtras { .. } => command_after(image, command, load),
     }
+}
+
+/// Adds what must be remembered of the settings that a change replaces.
+fn with_expiry(image: &Image, mut change: Change, now_ms: i64) -> Change {
+    let mut ops = change.ops.iter();
+    let expired = ops.find_map(|op| expiry::before(image, op, now_ms));
+    change.ops.extend(expired);
+    change
 }
 
 /// Returns the topic as it would be after a command, if it would exist. Nothing is changed.

@@ -306,6 +306,7 @@ mod tests {
                 change: settings,
                 owner_uid: None,
                 take_ownership: false,
+                now_ms: 0,
             }
         } else {
             let id = TopicId(Uuid::from_u128(

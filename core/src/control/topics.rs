@@ -122,6 +122,7 @@ pub(super) fn create(
         grown: false,
         mirroring: Default::default(),
         created: image.has(Feature::TopicAges).then_some(image.at.version),
+        tombstones_expired_ms: None,
     });
     check_metadata_size(image, name, 0, entry.bytes())?;
 
@@ -326,9 +327,8 @@ pub(super) fn alter(
             name: name.clone(),
             config: wanted,
             partitions,
-            grown: entry.grown,
             mirroring: entry.mirroring.clone(),
-            created: entry.created,
+            ..**entry
         };
         check_metadata_size(image, name, entry.bytes(), after.bytes())?;
     }
@@ -724,6 +724,7 @@ mod tests {
             change,
             owner_uid,
             take_ownership,
+            now_ms: 0,
         }
     }
 
@@ -1016,6 +1017,7 @@ mod tests {
                 change,
                 owner_uid: None,
                 take_ownership: false,
+                now_ms: 0,
             };
             let image = done(&image, &command(&image, &grow).unwrap().ops);
             assert_eq!(

@@ -4,7 +4,7 @@
 use super::log::Log;
 use super::replica::{Completeness, Duty, Replica};
 use super::{Action, Replicas, RequestId};
-use crate::control::kafka_settings::compaction_timing;
+use crate::compaction::expiry::Expiry;
 use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicPartition};
 use crate::invariants::Invariant;
 use crate::mirror::Mode;
@@ -256,7 +256,7 @@ impl Replicas {
         // Without a leader, this log may be the only one that anybody can still read.
         let me = self.config.me;
         let is_in_sync = entry.isr.contains(&me) && replica.is_complete();
-        let may_be_old = topic.config.compact || entry.adding.contains(&me);
+        let may_be_old = Expiry::of(topic).was_ever_compacted() || entry.adding.contains(&me);
         may_be_old && !is_in_sync && entry.leader.is_some()
     }
 
@@ -278,15 +278,16 @@ impl Replicas {
 
         // Nobody waited for a replica that was removed, whatever the topic's settings were then.
         // The gaps of a mirror without compaction only stand for its source's markers.
+        let expiry = Expiry::of(topic);
         let entry = self.entry(item.partition);
         if entry.is_some_and(|entry| entry.adding.contains(&self.config.me)) {
-            return topic.config.compact || topic.mirroring.mode != Mode::Mirror;
+            return expiry.was_ever_compacted() || topic.mirroring.mode != Mode::Mirror;
         }
 
         // The others have waited for this replica, unless its volume is an old copy, or they ran
-        // 0.4.0. Even then, nothing young is removed. Half of the time allows for clocks that differ.
-        let age_ms = self.received_ms.saturating_sub(oldest.base_timestamp_ms());
-        topic.config.compact && age_ms >= compaction_timing(&topic.config).tombstone_ms / 2
+        // 0.4.0. Even then, nothing young is removed.
+        expiry.was_ever_compacted()
+            && oldest.base_timestamp_ms() <= expiry.expired_ms(self.received_ms)
     }
 
     /// Raises an alarm and rejects the item, because this log has committed records that differ

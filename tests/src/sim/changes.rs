@@ -54,6 +54,7 @@ fn one_change(world: &mut World) {
                 change,
                 owner_uid: None,
                 take_ownership: false,
+                now_ms: 0,
             }
         }
         7 => Command::CancelMoves { name: topic },

@@ -1,6 +1,7 @@
 //! Converts a requested change into a command for the controller.
 
 use super::empty::empty;
+use crate::clock::trusted_ms;
 use crate::service::Service;
 use crate::service::access::tenants::tenant_not_found;
 use crate::service::error::{ServiceError, ServiceResult, refusal, topic_not_found};
@@ -124,6 +125,7 @@ async fn topic_command(
                 change: settings,
                 owner_uid,
                 take_ownership,
+                now_ms: trusted_ms(),
             }));
         }
         TopicChange::Delete { if_empty } => {

@@ -160,6 +160,7 @@ fn topic(name: &str) -> Arc<TopicEntry> {
         partitions: Vec::new(),
         grown: false,
         created: None,
+        tombstones_expired_ms: None,
         mirroring: Default::default(),
     })
 }

@@ -88,6 +88,11 @@ impl Schedule {
         if timings.is_empty() || !self.broker.reaches(Feature::Compaction) {
             return;
         }
+        // A later change of settings needs this, but it must not end the chance of a rollback.
+        if image.can_reach_at_once(Feature::EarlierExpiry) {
+            self.broker.reaches(Feature::EarlierExpiry);
+        }
+
         for (partition, timing) in timings {
             let [agreed_end, wanted_end] =
                 [&agreed, &wanted].map(|ends| ends.get(&partition).copied().unwrap_or(0));

@@ -27,6 +27,10 @@ pub struct TopicEntry {
     /// [`crate::feature::Feature::TopicAges`]; topics without it count as the oldest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created: Option<u64>,
+    /// Earlier settings may have removed the tombstones and markers that were appended until this
+    /// time. Set from [`crate::feature::Feature::EarlierExpiry`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tombstones_expired_ms: Option<i64>,
 }
 
 impl TopicEntry {

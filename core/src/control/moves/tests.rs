@@ -55,6 +55,7 @@ fn factor(image: &Image, replication_factor: u32, min_isr: u32) -> Result<Image,
             change,
             owner_uid: None,
             take_ownership: false,
+            now_ms: 0,
         },
     )
 }
@@ -218,6 +219,7 @@ fn the_floor_follows_the_copies_unless_somebody_chose_it() {
             change,
             owner_uid: None,
             take_ownership: false,
+            now_ms: 0,
         };
         let image = ask(&with_topic(5, min_isr, &[1, 2, 3]), &command)?;
         Ok(image.topics.values().next().unwrap().config.min_isr)

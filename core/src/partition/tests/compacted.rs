@@ -116,6 +116,22 @@ fn a_replica_that_stayed_assigned_starts_over_only_if_tombstones_may_have_expire
 }
 
 #[test]
+fn a_replica_starts_over_if_earlier_settings_may_have_removed_tombstones() {
+    for (compact, expired_ms, end) in [(true, 4, 2), (true, 5, 0), (false, 4, 2), (false, 5, 0)] {
+        let mut world = assigned(compact);
+        world.edit(|image| {
+            let mut topic = (*image.topics[&part(0).topic]).clone();
+            topic.tombstones_expired_ms = Some(expired_ms);
+            image.topics.insert(part(0).topic, Arc::new(topic));
+        });
+        restart(&mut world);
+
+        assert!(world.view(3).may_start_over);
+        assert_eq!(push_gap(&mut world, 1, 9), end);
+    }
+}
+
+#[test]
 fn a_returning_log_is_not_read_until_it_has_started_over() {
     let mut world = with_one_record(Rules::default());
     restart(&mut world);

@@ -206,6 +206,7 @@ impl World {
             partitions: vec![entry; partitions],
             grown: false,
             created: None,
+            tombstones_expired_ms: None,
             mirroring: Default::default(),
         };
         let image = Image {

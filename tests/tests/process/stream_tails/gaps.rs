@@ -95,6 +95,24 @@ async fn an_expired_tombstone_is_a_gap() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_tombstone_that_expired_under_earlier_settings_is_a_gap() {
+    for compact in [true, false] {
+        let it = Fixture::new(1).await;
+        it.publish(vec![json!({"key": "ann", "value": 1})]).await;
+        let id = id_at_end(&it).await;
+        let mut stalled = it.open_at_tail("").await;
+        stall_streams(&it).await;
+        delete_and_expire(&it).await;
+
+        let settings = json!({"compact": compact, "kafka_settings": {"delete.retention.ms": null}});
+        it.administer("PATCH", "", settings).await;
+        expect_gap(&mut it.open("", &id).await, "compacted").await;
+        let gap = stalled.next_of("gap", scaled(TIMEOUT)).await.unwrap();
+        assert_eq!(gap.data["reason"], "compacted");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn control_events_count_what_waits_for_a_transaction() {
     let it = Fixture::new(1).await;
     let name = &it.topic.name;

@@ -331,6 +331,7 @@ mod tests {
             partitions: Vec::new(),
             grown: false,
             created: None,
+            tombstones_expired_ms: None,
             mirroring: Default::default(),
         });
         Lane::new(

@@ -14,7 +14,7 @@ use crate::service::router::Operation;
 use crate::service::router::attempts::Destination;
 use crate::service::topics::Topic;
 use futures::future::join_all;
-use pubsub_core::control::kafka_settings::compaction_timing;
+use pubsub_core::compaction::expiry::Expiry;
 use pubsub_core::feature::Feature;
 use pubsub_core::ids::BrokerId;
 use pubsub_core::peer::Start;
@@ -58,7 +58,8 @@ impl Follower {
     }
 
     /// Notes the partitions that have resumed, because any topic may have been compacted once. Also
-    /// notes those that were not checked for so long that a slow stream could have missed a tombstone.
+    /// notes those in which a slow stream could have missed a tombstone since their last check,
+    /// because it was long ago or relied on other settings.
     pub(super) fn schedule_tombstone_checks(&mut self) {
         for lane in self.lanes.iter_mut() {
             let resumed = lane.stream.take_resumed();
@@ -67,11 +68,12 @@ impl Follower {
             }
 
             lane.unchecked.extend(resumed);
-            let interval = Duration::from_millis(safe_age_ms(&lane.topic).unsigned_abs());
-            if lane.topic.entry.config.compact
-                && lane.checked_at.elapsed() >= interval.max(CHECK_INTERVAL_MIN)
-            {
+            let expiry = Expiry::of(&lane.topic.entry);
+            let interval = Duration::from_millis(expiry.safe_age_ms.unsigned_abs());
+            let is_old = lane.checked_at.elapsed() >= interval.max(CHECK_INTERVAL_MIN);
+            if (expiry.is_compacted && is_old) || expiry != lane.checked_expiry {
                 lane.checked_at = Instant::now();
+                lane.checked_expiry = expiry;
                 let positions = lane.positions().into_iter();
                 lane.unchecked
                     .extend(positions.map(|(partition, _)| partition));
@@ -108,24 +110,20 @@ impl Follower {
     }
 }
 
-/// Returns half the time for which tombstones are kept. The other half lasts until the next check.
-fn safe_age_ms(topic: &Topic) -> i64 {
-    compaction_timing(&topic.entry.config).tombstone_ms / 2
-}
-
 pub(in crate::service::read) async fn may_lack_tombstones(
     service: &Service,
     topic: &Topic,
     Cursor { at, from, .. }: Cursor,
     prefer: Option<BrokerId>,
 ) -> bool {
+    let expiry = Expiry::of(&topic.entry);
     let request = LacksTombstones {
         partition: at,
         from,
-        expired_ms: trusted_ms().saturating_sub(safe_age_ms(topic)),
+        expired_ms: expiry.expired_ms(trusted_ms()),
     };
     let reply = ask_replicas(service, topic, at, Destination::Any, prefer, request).await;
-    reply.map_or(topic.entry.config.compact, |(lacks, _)| lacks)
+    reply.map_or(expiry.was_ever_compacted(), |(lacks, _)| lacks)
 }
 
 impl Operation for LacksTombstones {

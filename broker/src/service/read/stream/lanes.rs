@@ -4,6 +4,7 @@ use super::StreamOptions;
 use super::format::Ids;
 use crate::service::read::selection::Selection;
 use crate::service::topics::Topic;
+use pubsub_core::compaction::expiry::Expiry;
 use pubsub_core::group::Reader;
 use pubsub_core::group::selectors::{Limit, Matches};
 use pubsub_core::group::stream::{Commits, EventId, Stream};
@@ -47,6 +48,8 @@ pub(crate) struct Lane {
     pub(super) unchecked: BTreeSet<u32>,
     /// When the lane was opened, or all its partitions last became unchecked.
     pub(super) checked_at: Instant,
+    /// How the topic's tombstones expired at that time.
+    pub(super) checked_expiry: Expiry,
     /// Why the stream could not join the topic, if it could not.
     pub(super) warning: Option<String>,
 }
@@ -54,6 +57,7 @@ pub(crate) struct Lane {
 impl Lane {
     pub(crate) fn new(topic: Topic, stream: Stream) -> Self {
         Self {
+            checked_expiry: Expiry::of(&topic.entry),
             topic,
             stream,
             high_watermarks: BTreeMap::new(),

@@ -94,6 +94,7 @@ impl Site {
             partitions: vec![partition; self.partitions.len()],
             grown: self.grown,
             created: None,
+            tombstones_expired_ms: None,
             mirroring: Default::default(),
         });
         if !self.deleted.contains(&self.topic) {
