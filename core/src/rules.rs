@@ -220,6 +220,8 @@ pub enum Weakening {
     AnyLogContinued,
     /// A follower serves readers from a log that may still have to start over.
     OldLogRead,
+    /// A change of a topic's settings does not record which tombstones have expired until then.
+    EarlierExpiryForgotten,
     /// A follower that skips deleted records does not learn their idempotency keys.
     SkippedKeysForgotten,
     /// A replica removes tombstones and markers before the others have compacted past them.

@@ -78,6 +78,7 @@ const SUPPORTED: &[Weakening] = &[
     Weakening::ReplaceNeededVoter,
     Weakening::AnyLogContinued,
     Weakening::OldLogRead,
+    Weakening::EarlierExpiryForgotten,
     Weakening::SkippedKeysForgotten,
     Weakening::TombstonesRemovedAlone,
     Weakening::RepairMixesLogs,

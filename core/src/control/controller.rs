@@ -329,6 +329,11 @@ impl Control {
             };
 
             rebalance::pins::record(draft.image(), &command, &mut change);
+            if self.config.rules.without(Weakening::EarlierExpiryForgotten) {
+                let is_kept = |op: &Op| !matches!(op, Op::SetTombstonesExpired { .. });
+                change.ops.retain(is_kept);
+            }
+
             let op_count = change.ops.len();
             let ops = leading
                 .handovers

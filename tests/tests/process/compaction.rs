@@ -287,6 +287,49 @@ async fn a_log_that_does_not_start_over_is_found_by_a_check() {
     assert!(!checked.status.success() && names_it, "{checked:?}");
 }
 
+/// Puts back a copy of broker 3's volume that lacks an expired tombstone, after the topic has ceased
+/// to be compacted. Returns the offsets that the replica has once it has caught up.
+async fn offsets_of_an_old_volume(cluster: &Arc<Cluster>) -> Vec<u64> {
+    let topic = Topic::create(cluster, 1, "old", "rf=3&compact=true&owner_id=1").await;
+    let timing = json!({"delete.retention.ms": "1", "max.compaction.lag.ms": "1"});
+    alter(cluster, &topic, json!({"kafka_settings": timing})).await;
+    put(&topic, "deleted", json!(0)).await;
+    await_offsets(&topic, 3, &[0]).await;
+    cluster.sigterm(3).await.unwrap();
+    cluster.copy_volume(3).unwrap();
+    cluster.start_broker(3);
+
+    put(&topic, "deleted", Value::Null).await;
+    put(&topic, "last", json!(2)).await;
+    for id in [1, 2, 3] {
+        await_offsets(&topic, id, &[2]).await;
+    }
+    let settings = json!({"compact": false, "kafka_settings": {"delete.retention.ms": null}});
+    alter(cluster, &topic, settings).await;
+
+    cluster.sigterm(3).await.unwrap();
+    cluster.roll_volume_back(3).unwrap();
+    cluster.start_broker(3);
+    eventually("the replica has caught up", WAIT_MAX, async || {
+        let left = left(&topic, 3).await?;
+        let offsets: Vec<_> = left.iter().map(|(offset, _)| *offset).collect();
+        ensure!(offsets.contains(&2), "{left:?}");
+        Ok(offsets)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_volume_keeps_no_key_whose_tombstone_expired_under_earlier_settings() {
+    assert_eq!(offsets_of_an_old_volume(&start("").await).await, [2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn forgetting_the_earlier_settings_revives_a_key() {
+    let cluster = start("EarlierExpiryForgotten").await;
+    assert_eq!(offsets_of_an_old_volume(&cluster).await, [0, 2]);
+}
+
 /// Returns a topic from which broker 3 has removed the value at offset 1 and its tombstone.
 async fn with_staggered_compaction(cluster: &Arc<Cluster>) -> Topic {
     let topic = Topic::create(cluster, 1, "staggered", "rf=3").await;

@@ -43,8 +43,8 @@ macro_rules! mutants {
             // This simulator has no compaction. `process/compaction.rs` weakens whole brokers.
             Weakening::AnyLogContinued | Weakening::TombstonesRemovedAlone => (),
             Weakening::RepairMixesLogs | Weakening::OldLogRead => (),
-            // `make simulate WEAKEN=SkippedKeysForgotten` finds this one.
-            Weakening::SkippedKeysForgotten => (),
+            // `pubsub-simulate sample` runs a saved plan without each of these.
+            Weakening::SkippedKeysForgotten | Weakening::EarlierExpiryForgotten => (),
         };
     };
 }
