@@ -10,7 +10,7 @@ use pubsub_core::kafka::Api;
 use pubsub_tests::simulation::launch::{obstacle, on_every_core};
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -118,6 +118,20 @@ const EXEMPT: &[(&str, &[&str])] = &[
     ),
 ];
 
+/// Rules that the core's simulator cannot test. Without each, a saved plan must fail with these words.
+const MUTANTS: [(&str, &str, &str); 2] = [
+    (
+        "EarlierExpiryForgotten",
+        "tombstones-removed-before-a-change-of-settings.jsonl",
+        "no gap announced",
+    ),
+    (
+        "SkippedKeysForgotten",
+        "sqs-repeat-after-a-purge-and-new-volumes.jsonl",
+        "has another id",
+    ),
+];
+
 enum Kind {
     Saved,
     /// Its requests count as a part of the workload.
@@ -156,6 +170,16 @@ pub(crate) fn run() -> Result<bool> {
         Ok(())
     })?;
 
+    let mutants = MUTANTS.into_iter().filter(|_| obstacle().is_none());
+    on_every_core(mutants, |(rule, file, words)| {
+        let plan = Plan::load(&saved_plans().join(file))?;
+        let outcome = trial::run_without(Some(rule), &plan, None)?.0.outcome;
+        let is_found = matches!(&outcome, Outcome::Failed(message) if message.contains(words));
+        let name = format!("PLAN=tests/plans/{file} fails with WEAKEN={rule}");
+        tally.count(&name, (!is_found).then(|| describe(&outcome)));
+        Ok(())
+    })?;
+
     let situations = situations.into_inner().unwrap();
     let missed = SITUATIONS.iter().filter(|it| !situations.contains(**it));
     let missed = missed.map(|situation| format!("no plan reaches: {situation}"));
@@ -169,12 +193,13 @@ pub(crate) fn run() -> Result<bool> {
     Ok(tally.finish())
 }
 
+fn saved_plans() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("plans")
+}
+
 fn plans() -> Result<Vec<(Kind, String, Plan)>> {
     let mut plans = Vec::new();
-    for entry in Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("plans")
-        .read_dir()?
-    {
+    for entry in saved_plans().read_dir()? {
         let entry = entry?;
         if entry.path().is_file() {
             let name = format!("PLAN=tests/plans/{}", entry.file_name().display());

@@ -1,7 +1,7 @@
 //! Runs a plan in a simulation of its own.
 
 use crate::model::plan::Plan;
-use crate::model::{Outcome, Report};
+use crate::model::{Outcome, Report, WEAKEN_VARIABLE};
 use anyhow::Result;
 use pubsub_tests::simulation::launch::Launch;
 use std::path::Path;
@@ -12,6 +12,15 @@ const KIND_WORDS: usize = 16;
 
 /// Returns the report and the printed steps. Copies the brokers' logs to the directory `logs`.
 pub(crate) fn run(plan: &Plan, logs: Option<&Path>) -> Result<(Report, String)> {
+    run_without(None, plan, logs)
+}
+
+/// Like [`run`], with brokers that ignore `rule`.
+pub(crate) fn run_without(
+    rule: Option<&str>,
+    plan: &Plan,
+    logs: Option<&Path>,
+) -> Result<(Report, String)> {
     let launch = Launch::new(plan.setup.seed)?;
     let [plan_file, report_file] =
         ["plan.jsonl", "report.json"].map(|it| launch.directory().join(it));
@@ -21,7 +30,8 @@ pub(crate) fn run(plan: &Plan, logs: Option<&Path>) -> Result<(Report, String)> 
     command
         .arg("execute")
         .args([&plan_file, &report_file])
-        .args(logs);
+        .args(logs)
+        .envs(rule.map(|rule| (WEAKEN_VARIABLE, rule)));
     // A backtrace for every retried request would take most of the time.
     let (status, steps) = launch.run(command.env("RUST_LIB_BACKTRACE", "0"))?;
     if status.success() {
