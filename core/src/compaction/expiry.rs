@@ -36,6 +36,19 @@ impl Expiry {
         self.is_compacted || self.earlier_ms.is_some()
     }
 
+    /// Returns the latest time at which a removed tombstone or marker can have been appended, if the
+    /// topic was ever compacted.
+    pub fn removable_until_ms(self) -> Option<i64> {
+        self.is_compacted.then_some(i64::MAX).or(self.earlier_ms)
+    }
+
+    /// Returns whether records that were read at `read_ms` may have been deleted since, by tombstones
+    /// that are gone again.
+    pub fn outdates(self, read_ms: i64, now_ms: i64) -> bool {
+        let removable_ms = self.removable_until_ms();
+        removable_ms.is_some_and(|ms| read_ms <= ms.min(self.expired_ms(now_ms)))
+    }
+
     /// Returns the time after which all appended tombstones and markers are still there.
     pub fn expired_ms(self, now_ms: i64) -> i64 {
         let current_ms = now_ms.saturating_sub(self.safe_age_ms);

@@ -10,6 +10,7 @@ pub(crate) mod rotation;
 pub(crate) mod session_pool;
 pub(crate) mod zones;
 
+use crate::clock::trusted_ms;
 use crate::peer::link::LinkError;
 use crate::peer::patience::while_responsible;
 use crate::service::Service;
@@ -21,6 +22,7 @@ use crate::service::limits::memory::{Lease, no_memory};
 use crate::service::read::page::{Indexed, Page};
 use crate::service::router::reply::WithBatches;
 use crate::service::topics::Topic;
+use pubsub_core::compaction::expiry::Expiry;
 use pubsub_core::control::image::{Image, PartitionEntry};
 use pubsub_core::filter::Filter;
 use pubsub_core::group::Reader;
@@ -205,6 +207,17 @@ impl<'a> Reading<'a> {
         }
     }
 
+    /// Returns the cached page that covers `offset`, unless the reader could get a key from it, and
+    /// then not find that key's tombstone in the log (C1).
+    fn cached(&self, at: TopicPartition, offset: Offset) -> Option<Arc<Indexed>> {
+        let page = self.service.pages.find(at, offset)?;
+        let expiry = Expiry::of(self.service.broker.image()?.topics.get(&at.topic)?);
+
+        let now_ms = trusted_ms();
+        let age_ms = i64::try_from(page.read_at.elapsed().as_millis()).ok()?;
+        (!expiry.outdates(now_ms - age_ms, now_ms)).then_some(page)
+    }
+
     /// Returns the cached page (a run of records) that contains `offset`, if any. Returns `None` if
     /// the page may be outdated: the leader epoch has changed, or the record at `offset` has been
     /// deleted.
@@ -214,7 +227,7 @@ impl<'a> Reading<'a> {
         offset: Offset,
     ) -> Option<Arc<Indexed>> {
         let service = self.service;
-        let page = service.pages.find(at, offset)?;
+        let page = self.cached(at, offset)?;
 
         let image = service.broker.image()?;
         let entry = image.partition(at)?;

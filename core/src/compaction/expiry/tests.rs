@@ -55,6 +55,25 @@ fn what_earlier_settings_may_have_removed_stays_expired() {
 }
 
 #[test]
+fn a_read_is_outdated_only_if_a_later_tombstone_may_be_gone() {
+    for (is_compacted, earlier_ms, newest_outdated_ms) in [
+        (true, None, Some(90)),
+        (true, Some(95), Some(95)),
+        (true, Some(50), Some(90)),
+        (false, Some(50), Some(50)),
+        (false, None, None),
+    ] {
+        let expiry = Expiry {
+            is_compacted,
+            safe_age_ms: 10,
+            earlier_ms,
+        };
+        let outdated = (0..=100).rfind(|read_ms| expiry.outdates(*read_ms, 100));
+        assert_eq!(outdated, newest_outdated_ms, "{expiry:?}");
+    }
+}
+
+#[test]
 fn below_the_feature_level_only_the_current_settings_count() {
     let level = Feature::EarlierExpiry.level() - 1;
     assert_eq!(expired_hour(level, &[(true, 2), (true, 24)]), Some(8));

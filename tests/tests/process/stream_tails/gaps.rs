@@ -1,6 +1,7 @@
 //! A stream that may have missed records says so (F3).
 
 use super::*;
+use futures::future::join_all;
 use pubsub_tests::cluster::ids_of;
 use std::sync::Arc;
 
@@ -110,6 +111,38 @@ async fn a_tombstone_that_expired_under_earlier_settings_is_a_gap() {
         let gap = stalled.next_of("gap", scaled(TIMEOUT)).await.unwrap();
         assert_eq!(gap.data["reason"], "compacted");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cached_batch_does_not_outlive_the_tombstones_of_its_keys() {
+    let it = Fixture::new(1).await;
+    let record = |key| json!({"key": key, "value": "x".repeat(10_000)});
+    it.publish(["al", "ann", "amy"].map(record).into()).await;
+    it.read("partition=0&from=0&max_records=1").await;
+    delete_and_expire(&it).await;
+
+    let rest = it.read("partition=0&from=1").await;
+    assert_eq!(rest["records"][0]["key"], "amy");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tail_gives_a_poll_no_key_whose_tombstone_is_gone() {
+    let it = Fixture::new(1).await;
+    let poll = async |query| it.topic.poll(1, query).await.unwrap().expect(200);
+    let crowd = join_all((0..20).map(|_| poll("from_offset=0&key=end&timeout_ms=20000")));
+    let late = async {
+        it.await_metric("streams_at_tail", 12).await;
+        let record = |key| json!({"key": key, "value": 1});
+        it.publish(["ann", "amy"].map(record).into()).await;
+        delete_and_expire(&it).await;
+
+        let polled = poll("from_offset=0&max_records=1&timeout_ms=1000").await;
+        it.publish(vec![record("end")]).await;
+        polled
+    };
+
+    let (_, polled) = tokio::join!(crowd, late);
+    assert_eq!(polled["records"][0]["key"], "amy");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -713,7 +713,7 @@ impl Reading<'_> {
             return None;
         }
 
-        let cached = self.service.pages.find(cursor.at, cursor.from)?;
+        let cached = self.cached(cursor.at, cursor.from)?;
         (cached.reach.start < cursor.from).then_some(cached)
     }
 

@@ -2,17 +2,20 @@
 //! and is read once for all of them.
 
 use super::{Audience, Joining, Key, Subscription, subscribe_to_tail};
+use crate::clock::trusted_ms;
 use crate::service::Service;
 use crate::service::error::ServiceResult;
 use crate::service::read::fetch::rotation::Filled;
 use crate::service::read::fetch::{Cursor, Reading};
 use crate::service::read::page::Page;
 use bytes::Bytes;
+use pubsub_core::compaction::expiry::Expiry;
 use pubsub_core::filter::Filter;
 use pubsub_core::ids::{LeaderEpoch, Offset};
 use pubsub_core::quota::Rate;
 use pubsub_core::record::{Batch, HEADER_BYTES, Record};
 use pubsub_core::search::batch_of;
+use pubsub_core::tail::KEEP_MS;
 use pubsub_core::wire::formats::Formats;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -78,6 +81,12 @@ impl Reading<'_> {
 
     fn tail_key(&self, cursors: &[Cursor]) -> Option<Key> {
         let [topic] = self.topics else { return None };
+        // The next poll may read the log, which must still have the tombstones of a tail's keys (C1).
+        let now_ms = trusted_ms();
+        if Expiry::of(&topic.entry).outdates(now_ms - KEEP_MS.cast_signed(), now_ms) {
+            return None;
+        }
+
         let only = match cursors {
             _ if self.only_here || self.whole_batches => return None,
             all if all.len() == topic.entry.partitions.len() => None,
