@@ -8,6 +8,7 @@ use pubsub_tests::cluster::{Cluster, SMALL_SEGMENTS, Settings, ids_of};
 use pubsub_tests::http::{Content, Http};
 use pubsub_tests::kafka::batch::Record;
 use pubsub_tests::kafka::transactions::{Transactor, Version};
+use pubsub_tests::sse::EventStream;
 use serde_json::{Value, json};
 use std::process::{Command, Output};
 use std::sync::Arc;
@@ -328,6 +329,34 @@ async fn an_old_volume_keeps_no_key_whose_tombstone_expired_under_earlier_settin
 async fn forgetting_the_earlier_settings_revives_a_key() {
     let cluster = start("EarlierExpiryForgotten").await;
     assert_eq!(offsets_of_an_old_volume(&cluster).await, [0, 2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_has_only_copied_the_compacted_log_reports_the_gap() {
+    let cluster = start("").await;
+    let topic = Topic::create(&cluster, 1, "copied", "rf=3&compact=true&owner_id=1").await;
+    let timing = json!({"delete.retention.ms": "1", "max.compaction.lag.ms": "1"});
+    alter(&cluster, &topic, json!({"kafka_settings": timing})).await;
+    put(&topic, "deleted", json!(0)).await;
+    let url = topic.url(3, "stream");
+    let mut stream = EventStream::open(&url, "").await.unwrap();
+    let id = stream.next_of("record", WAIT_MAX).await.unwrap().id;
+    drop(stream);
+
+    put(&topic, "deleted", Value::Null).await;
+    put(&topic, "last", json!(2)).await;
+    for id in [1, 2, 3] {
+        await_offsets(&topic, id, &[2]).await;
+    }
+    alter(&cluster, &topic, json!({"compact": false})).await;
+    cluster.kill9(3);
+    cluster.wipe(3);
+    cluster.start_broker(3);
+    await_offsets(&topic, 3, &[2]).await;
+
+    let mut resumed = EventStream::open(&url, &id).await.unwrap();
+    let gap = resumed.next_of("gap", WAIT_MAX).await.unwrap();
+    assert_eq!(gap.data["reason"], "compacted");
 }
 
 /// Returns a topic from which broker 3 has removed the value at offset 1 and its tombstone.

@@ -19,11 +19,14 @@ use pubsub_core::feature::Feature;
 use pubsub_core::ids::BrokerId;
 use pubsub_core::peer::Start;
 use pubsub_core::peer::request::LacksTombstones;
+use pubsub_core::record::Batch;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The shortest time between the checks of a running stream for expired tombstones.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// How much of a log is searched for traces of compaction, in bytes. The rest is assumed to have some.
+const SEARCH_BYTES_MAX: usize = 1 << 20;
 
 impl Follower {
     /// Compares the stream's positions with the bounds of the logs that it has just read.
@@ -141,19 +144,35 @@ impl Operation for LacksTombstones {
             return Ok(false);
         }
 
-        // No replica removes a tombstone before this one has compacted past it (C1).
+        // No replica removes a tombstone before this one has compacted past it (C1). But a new
+        // replica or a mirror may have copied what was left, without compacting it again.
         let store = &service.store;
         let end = store.compacted_end(partition).await;
-        if end.map_err(|error| unreadable(&error))? <= from {
-            return Ok(false);
-        }
+        let is_compacted_here = end.map_err(|error| unreadable(&error))? > from;
+        let image = service.image().await?;
+        let topic = image.topics.get(&partition.topic);
+        let expired_ms = match topic.and_then(|it| Expiry::of(it).removable_until_ms()) {
+            _ if is_compacted_here => expired_ms,
+            Some(removable_ms) => expired_ms.min(removable_ms),
+            None => return Ok(false),
+        };
 
         // What compaction leaves of removed records has the time of the oldest.
+        let is_old = |batch: &Batch| batch.base_timestamp_ms() <= expired_ms;
+        let end = view.visible_end();
+        let read = async |bytes_max| {
+            let batches = store.read(partition, from, end, bytes_max).await;
+            batches.map_err(|error| unreadable(&error))
+        };
         let _turn = store.background_turn().await;
-        let batches = store.read(partition, from, from + 1, 1).await;
-        let batches = batches.map_err(|error| unreadable(&error))?;
-        Ok(batches
-            .iter()
-            .any(|batch| batch.base_timestamp_ms() <= expired_ms))
+        let begins_old = read(1).await?.iter().any(is_old);
+        if !begins_old || is_compacted_here {
+            return Ok(begins_old);
+        }
+
+        let batches = read(SEARCH_BYTES_MAX).await?;
+        let last = batches.last();
+        let has_more = last.is_some_and(|it| is_old(it) && it.end_offset() < end);
+        Ok(has_more || batches.iter().any(|it| is_old(it) && it.is_sparse()))
     }
 }
