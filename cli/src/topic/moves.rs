@@ -94,7 +94,7 @@ pub(super) fn expect(
         "partition {id} of topic {name} is on brokers {replicas}, not on {wanted}"
     ))
     .hint(
-        "the reassignment may have been canceled or replaced; repeat it with `pubsub topic move`",
+        "the replicas may have been chosen by hand, or their reassignment canceled; set them with `pubsub topic move`",
     ))
 }
 
