@@ -24,8 +24,8 @@ const STALE_MS: u64 = 120_000;
 pub const BEHIND_MS_MIN: i64 = 30_000;
 
 /// What a mirror reports once it has fallen too far behind a compacted source.
-pub const MISSED_TOMBSTONES: &str = "it may keep deleted keys, because it fell behind by more than \
-    delete.retention.ms; to copy the source again, delete the topic in the target";
+pub const MISSED_TOMBSTONES: &str = "it may keep deleted keys, because it may have fallen behind by \
+    more than delete.retention.ms; to copy the source again, delete the topic in the target";
 
 /// The generation of a *reserved* topic: an ordinary one that a worker has frozen, to find out whether
 /// it is empty and can become a mirror. Other frozen topics were freezing first, so theirs is greater.

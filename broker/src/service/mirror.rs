@@ -57,6 +57,7 @@ pub(crate) async fn list(service: &Service, cx: &Context, all: bool) -> ServiceR
                 partitions: u32::try_from(entry.partitions.len()).expect("bounded by limits"),
                 grown: entry.grown,
                 config: visible_config(cx, &entry.config),
+                tombstones_expired_ms: entry.tombstones_expired_ms,
             },
             mirror: entry.mirroring.status(now_ms),
             copied_ends: entry.mirroring.copied_ends.clone(),

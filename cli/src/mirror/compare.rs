@@ -33,6 +33,7 @@ impl Logs<'_> {
     pub(super) async fn difference(&self, mut end: Offset) -> ItemResult<Option<Offset>> {
         let now_ms = jiff::Timestamp::now().as_millisecond();
         let expired_ms = self.link.tombstone_ms.map(|ms| now_ms.saturating_sub(ms));
+        let expired_ms = expired_ms.max(self.link.tombstones_expired_ms);
         let is_kafka = self.source.is_kafka();
         let mut comparison = Comparison::new(!is_kafka, expired_ms);
 

@@ -13,7 +13,6 @@ use pubsub_core::control::mirrored_config;
 use pubsub_core::ids::{Offset, TopicName};
 use pubsub_core::mirror::wire::{
     Action, Follow, ListedTopic, Listing, ModeChange, Position, StateChange, StateEdit,
-    TopicSettings,
 };
 use pubsub_core::mirror::{CopyStatus, Mode, Origin, Predecessor, promotion_stamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,6 +61,8 @@ pub(super) struct Link {
     pub(super) partitions: u32,
     /// How long tombstones are kept, if compaction may have removed records.
     pub(super) tombstone_ms: Option<i64>,
+    /// The time until which earlier settings may have removed tombstones.
+    pub(super) tombstones_expired_ms: Option<i64>,
 }
 
 impl Link {
@@ -277,7 +278,10 @@ impl Planner {
                     plan.has_reserved = true;
                     continue;
                 }
-                Step::Keep(generation) => (generation, update(generation, topic, own)),
+                Step::Keep(generation) => {
+                    let level = targets.feature_level;
+                    (generation, update(generation, topic, own, level))
+                }
                 Step::Claim | Step::ClaimIfUnused => {
                     let follow = self.follow(topic, origin, own, &targets);
                     (follow.generation, Some(Action::Follow(Box::new(follow))))
@@ -537,12 +541,16 @@ async fn check_unused(
 }
 
 /// Returns the change that copies the source's settings, if the mirror's differ.
-fn update(generation: u64, topic: &SourceTopic, own: Option<&ListedTopic>) -> Option<Action> {
-    let TopicSettings {
-        partitions, config, ..
-    } = &own?.settings;
-    let is_current = *partitions == topic.settings.partitions
-        && *config == mirrored_config(&topic.settings.config, config);
+fn update(
+    generation: u64,
+    topic: &SourceTopic,
+    own: Option<&ListedTopic>,
+    feature_level: u16,
+) -> Option<Action> {
+    let own = &own?.settings;
+    let is_current = own.partitions == topic.settings.partitions
+        && own.config == mirrored_config(&topic.settings.config, &own.config)
+        && own.tombstones_expired_ms >= topic.settings.expired_ms_at(feature_level);
 
     (!is_current).then(|| Action::Update {
         generation,
@@ -558,6 +566,7 @@ pub(super) fn link(topic: &SourceTopic, generation: u64, is_compacted: bool) -> 
         source_generation: topic.mirror.generation,
         partitions: topic.settings.partitions,
         tombstone_ms: is_compacted.then(|| compaction_timing(&topic.settings.config).tombstone_ms),
+        tombstones_expired_ms: topic.settings.tombstones_expired_ms,
     }
 }
 

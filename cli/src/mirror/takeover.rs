@@ -134,6 +134,7 @@ mod tests {
                 partitions: 1,
                 grown: false,
                 config: StoredConfig::with_copies(1, 1),
+                tombstones_expired_ms: None,
             },
             mirror: Status::default(),
             copied_ends: Vec::new(),

@@ -117,7 +117,7 @@ pub enum Op {
     },
     /// Replaces a topic's settings.
     SetTopicConfig { id: TopicId, config: StoredConfig },
-    /// Sets a topic's `tombstones_expired_ms`. Needs [`Feature::EarlierExpiry`].
+    /// Raises a topic's `tombstones_expired_ms`. Needs [`Feature::EarlierExpiry`].
     SetTombstonesExpired { id: TopicId, ms: i64 },
     /// Replaces a topic's mode and generation. Needs [`Feature::Mirroring`].
     SetMirroring { id: TopicId, mirroring: Mirroring },
@@ -292,8 +292,9 @@ impl Image {
                     .change(*id, |topic| topic.config = config.clone())?;
             }
             Op::SetTombstonesExpired { id, ms } => {
-                self.topics
-                    .change(*id, |topic| topic.tombstones_expired_ms = Some(*ms))?;
+                self.topics.change(*id, |topic| {
+                    topic.tombstones_expired_ms = topic.tombstones_expired_ms.max(Some(*ms));
+                })?;
             }
             Op::SetMirroring { id, mirroring } => {
                 self.topics

@@ -2,6 +2,7 @@
 
 use super::change::{Change, changed, conflict, invalid, lead, not_internal, ours, size};
 use super::image::{Image, Op, StoredConfig, TopicEntry};
+use super::kafka_settings::compaction_timing;
 use super::{Extras, Refusal, topics};
 use crate::feature::Feature;
 use crate::ids::{Offset, TopicId, TopicName, TopicPartition};
@@ -64,7 +65,7 @@ pub(super) fn change(
         Action::Follow(follow) => {
             let claimed = claim(image, topic, entry, follow, now_ms)?;
             ops = update(image, topic, entry, &follow.settings)?;
-            before_update(claimed, entry, now_ms)
+            before_update(claimed, entry, &follow.settings, now_ms)
         }
         Action::Update {
             generation,
@@ -72,7 +73,7 @@ pub(super) fn change(
         } => {
             check_worker(entry, *generation)?;
             ops = update(image, topic, entry, settings)?;
-            before_update(entry.mirroring.clone(), entry, now_ms)
+            before_update(entry.mirroring.clone(), entry, settings, now_ms)
         }
         Action::Report { generation, report } => {
             check_worker(entry, *generation)?;
@@ -214,6 +215,7 @@ fn create(
             let entry = Arc::make_mut(entry);
             entry.config = checked_config(image, &follow.settings, &entry.config)?;
             entry.grown = follow.settings.grown;
+            entry.tombstones_expired_ms = follow.settings.expired_ms_at(image.feature_level);
             entry.mirroring = new_mirror(follow, None, now_ms);
         }
     }
@@ -304,6 +306,11 @@ fn update(
     if config != entry.config {
         ops.push(Op::SetTopicConfig { id: topic, config });
     }
+
+    let expired_ms = settings.expired_ms_at(image.feature_level);
+    if let Some(ms) = expired_ms.filter(|_| expired_ms > entry.tombstones_expired_ms) {
+        ops.push(Op::SetTombstonesExpired { id: topic, ms });
+    }
     Ok(ops)
 }
 
@@ -322,24 +329,42 @@ fn checked_config(
 
 /// Returns whether a source may have written and removed a tombstone since `copied_ms`.
 fn outlasts_tombstones(config: &StoredConfig, copied_ms: i64, now_ms: i64) -> bool {
-    let kept_ms = super::kafka_settings::compaction_timing(config).tombstone_ms;
+    let kept_ms = compaction_timing(config).tombstone_ms;
     config.compact && now_ms.saturating_sub(copied_ms) > kept_ms.max(BEHIND_MS_MIN)
 }
 
-/// Judges a mirror's delay by the settings that it had meanwhile. The new ones may keep tombstones
-/// for longer, or turn compaction off.
-fn before_update(mut next: Mirroring, entry: &TopicEntry, now_ms: i64) -> Mirroring {
-    if let Some(following) = &mut next.following {
-        let frozen_ms = entry
-            .mirroring
-            .frozen_ms
-            .filter(|_| !entry.mirroring.is_reserved());
-        let copied_ms = following
-            .snapshot_ms
-            .or(frozen_ms)
-            .unwrap_or(following.since_ms);
-        following.may_lack_tombstones |= outlasts_tombstones(&entry.config, copied_ms, now_ms);
+/// Returns whether tombstones can expire between two snapshots of a mirror that is not behind.
+fn has_brief_tombstones(config: &StoredConfig) -> bool {
+    config.compact && compaction_timing(config).tombstone_ms < BEHIND_MS_MIN
+}
+
+/// Judges a mirror's delay by the settings that it or its source had meanwhile. The new ones may keep
+/// tombstones for longer, or turn compaction off.
+fn before_update(
+    mut next: Mirroring,
+    entry: &TopicEntry,
+    settings: &TopicSettings,
+    now_ms: i64,
+) -> Mirroring {
+    let Some(following) = &mut next.following else {
+        return next;
+    };
+    // A reserved topic is empty, so it has no key to keep.
+    if entry.mirroring.is_reserved() {
+        return next;
     }
+    let copied_ms = following
+        .snapshot_ms
+        .or(entry.mirroring.frozen_ms)
+        .unwrap_or(following.since_ms);
+
+    let expired_ms = settings.tombstones_expired_ms;
+    let expired_meanwhile = expired_ms > entry.tombstones_expired_ms.max(Some(copied_ms));
+    // A promotion warns of brief tombstones, but would no longer see that there were any.
+    let hides_doubt =
+        has_brief_tombstones(&entry.config) && !has_brief_tombstones(&settings.config);
+    following.may_lack_tombstones |=
+        outlasts_tombstones(&entry.config, copied_ms, now_ms) || expired_meanwhile || hides_doubt;
     next
 }
 
@@ -495,6 +520,7 @@ mod tests {
                 partitions: 1,
                 grown: false,
                 config,
+                tombstones_expired_ms: None,
             },
             replication_factor: None,
         }

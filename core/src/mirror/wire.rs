@@ -2,6 +2,7 @@
 
 use super::{Origin, Predecessor, Status};
 use crate::backup::{DelayedBatch, Progress};
+use crate::feature::Feature;
 use crate::ids::{At, ClusterId, GroupId, Offset, TopicId, TopicName};
 use crate::selector::Selector;
 use crate::wire::work::WorkSettings;
@@ -34,6 +35,17 @@ pub struct TopicSettings {
     pub grown: bool,
     /// The mirror keeps its own `replication_factor`, `min_isr`, `unclean_election` and `owner`.
     pub config: StoredConfig,
+    /// See [`crate::control::image::TopicEntry::tombstones_expired_ms`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tombstones_expired_ms: Option<i64>,
+}
+
+impl TopicSettings {
+    /// Returns `tombstones_expired_ms`, if a cluster with this feature level can store it.
+    pub fn expired_ms_at(&self, feature_level: u16) -> Option<i64> {
+        let can_store = feature_level >= Feature::EarlierExpiry.level();
+        self.tombstones_expired_ms.filter(|_| can_store)
+    }
 }
 
 /// The response of `GET /admin/mirrors`.

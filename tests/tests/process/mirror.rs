@@ -16,6 +16,7 @@ mod selectors;
 mod stale;
 mod stalls;
 mod streams;
+mod tombstones;
 
 use anyhow::ensure;
 use pubsub_tests::cluster::await_condition::eventually;

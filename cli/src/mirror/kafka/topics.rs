@@ -48,6 +48,7 @@ pub(super) async fn list(client: &Client) -> Result<SourceTopics, Error> {
                     partitions: u32::try_from(topic.leaders.len()).unwrap_or(u32::MAX),
                     // Kafka does not record this.
                     grown: false,
+                    tombstones_expired_ms: None,
                     config,
                 },
                 mirror: Status::default(),

@@ -1,0 +1,92 @@
+//! Tombstones that the source removed under settings which it no longer has.
+
+use super::{
+    WAIT_MAX, await_copy, await_field, call, clusters, create, one_broker, promote, records,
+    start_worker,
+};
+use anyhow::ensure;
+use pubsub_tests::cluster::Cluster;
+use pubsub_tests::cluster::await_condition::eventually;
+use pubsub_tests::sse::EventStream;
+use serde_json::{Value, json};
+
+/// Returns a source and a target. The source's compacted topic has the key `ann`.
+async fn with_key() -> (Cluster, Cluster) {
+    let (source, target) = clusters(one_broker).await;
+    create(&source, json!({"name": "t", "compact": true})).await;
+    put(&source, "ann", json!(1)).await;
+    (source, target)
+}
+
+async fn put(cluster: &Cluster, key: &str, value: Value) {
+    let record = json!({"key": key, "value": value});
+    call(cluster, "POST /topics/t/publish", record).await;
+}
+
+async fn keep_tombstones(cluster: &Cluster, compact: bool, ms: Option<&str>) {
+    let timing = json!({"delete.retention.ms": ms, "max.compaction.lag.ms": ms});
+    let settings = json!({"compact": compact, "kafka_settings": timing});
+    call(cluster, "PATCH /admin/topics/t", settings).await;
+}
+
+/// Deletes the key, lets its tombstone expire, and returns to the default retention.
+async fn delete_without_trace(source: &Cluster, stays_compacted: bool) {
+    keep_tombstones(source, true, Some("1")).await;
+    put(source, "ann", Value::Null).await;
+    put(source, "bob", json!(2)).await;
+    eventually("the tombstone expires", WAIT_MAX, async || {
+        let left = records(source, "t", 0).await?;
+        ensure!(left.len() == 1, "{left:?}");
+        Ok(())
+    })
+    .await;
+    keep_tombstones(source, stays_compacted, None).await;
+}
+
+async fn copy_and_stop(source: &Cluster, target: &Cluster) {
+    let mut worker = start_worker(source, target, "t");
+    await_copy(source, target, "t", 0).await;
+    let has_snapshot = "/mirror/copy/has_snapshot";
+    await_field(target, "/admin/topics/t", has_snapshot, json!(true)).await;
+    worker.kill().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_learns_of_tombstones_that_expired_before_the_mirror_was_created() {
+    for stays_compacted in [true, false] {
+        let (source, target) = with_key().await;
+        let url = |cluster: &Cluster| format!("{}/topics/t/stream", cluster.url(1));
+        let mut stream = EventStream::open(&url(&source), "").await.unwrap();
+        let id = stream.next_of("record", WAIT_MAX).await.unwrap().id;
+        drop(stream);
+        delete_without_trace(&source, stays_compacted).await;
+
+        copy_and_stop(&source, &target).await;
+        assert_eq!(promote(&source, &target).await["may_differ"], Value::Null);
+
+        let mut resumed = EventStream::open(&url(&target), &id).await.unwrap();
+        let gap = resumed.next_of("gap", WAIT_MAX).await.unwrap();
+        assert_eq!(gap.data["reason"], "compacted");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mirror_that_never_saw_the_short_retention_warns_and_continues() {
+    let (source, target) = with_key().await;
+    copy_and_stop(&source, &target).await;
+    delete_without_trace(&source, true).await;
+
+    assert_eq!(promote(&source, &target).await["may_differ"], true);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_short_outage_is_no_proof_that_no_tombstone_was_missed() {
+    for stays_compacted in [true, false] {
+        let (source, target) = with_key().await;
+        keep_tombstones(&source, true, Some("1")).await;
+        copy_and_stop(&source, &target).await;
+        delete_without_trace(&source, stays_compacted).await;
+
+        assert_eq!(promote(&source, &target).await["may_differ"], true);
+    }
+}
