@@ -13,6 +13,9 @@ use tokio_util::sync::CancellationToken;
 
 /// Pause before a failed repair is retried, unless more corruption is found.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The shortest pause before a failed repair is retried. A scrub can find many batches in a row, and
+/// each would otherwise repeat all earlier failures.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
 /// A repair that has failed for this long is reported, and then retried at this interval.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -42,8 +45,14 @@ pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Re
             }
 
             let is_recent = failures.values().any(|failure| !failure.is_reported);
+            let found_more = async {
+                if !failures.is_empty() {
+                    tokio::time::sleep(RETRY_PAUSE_MIN).await;
+                }
+                broker.inner.store.corruption().found().await;
+            };
             tokio::select! {
-                () = broker.inner.store.corruption().found() => {}
+                () = found_more => {}
                 () = tokio::time::sleep(if is_recent { RETRY_PAUSE } else { FAILURE_TIMEOUT }) => {}
             }
         }
