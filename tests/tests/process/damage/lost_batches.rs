@@ -50,10 +50,15 @@ async fn discard(cluster: &Cluster, topic: &str) {
     )
     .await;
     assert_eq!(done.unwrap(), plan);
-    await_text(cluster, 1, "/healthz/cluster", r#""status":"ok""#).await;
+    // The other replicas repair themselves later, and broker 1 may not have their health reports yet.
     for id in cluster.ids() {
-        verify(&cluster.place(id).data, "").await.unwrap();
+        let data = cluster.place(id).data;
+        eventually("all batches are intact", TIMEOUT, async || {
+            verify(&data, "").await
+        })
+        .await;
     }
+    await_text(cluster, 1, "/healthz/cluster", r#""status":"ok""#).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
