@@ -105,3 +105,6 @@ pub(super) fn relieve(image: &Image, health: &Assessment, avoid: &BTreeSet<Broke
     });
     relieved.collect()
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,6 +1,7 @@
 //! The conclusions of the health monitor.
 
 use crate::ids::BrokerId;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -29,28 +30,62 @@ pub struct Assessment {
     pub allowance_ms: u64,
 }
 
+/// A sort key for a broker's fitness as a leader. Lower is better.
+///
+/// Current faults come first, because every other broker may have had a fault recently.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Handicap {
+    is_slow_now: bool,
+    links_down_now: usize,
+    is_impaired: bool,
+    links_down: usize,
+    /// Has no current form: clients follow the leaders, so they would move back and forth.
+    is_at_connection_limit: bool,
+}
+
 impl Assessment {
-    /// Returns a sort key for a broker's fitness as a leader. Lower is better.
-    pub fn handicap(&self, id: BrokerId) -> (bool, usize, bool) {
-        (
-            self.impaired.contains(&id),
-            self.links_down.get(&id).copied().unwrap_or(0),
-            self.at_connection_limit.contains(&id),
-        )
+    pub(crate) fn handicap(&self, id: BrokerId) -> Handicap {
+        let is_impaired = self.impaired.contains(&id);
+        let slows = |fault: &Fault| fault.broker == id && fault.cause.is_slowness();
+
+        // A link counts against the end with more recent failures, or against both. Otherwise
+        // one broker's flapping links would move partitions between the others.
+        let links_down = self.links_down.get(&id).copied().unwrap_or(0);
+        let has_no_more = |peer: &BrokerId| {
+            let count = self.links_down.get(peer);
+            count.is_some_and(|count| *count <= links_down)
+        };
+
+        Handicap {
+            is_slow_now: is_impaired && self.faults.iter().any(slows),
+            links_down_now: self.cut_from(id).filter(has_no_more).count(),
+            is_impaired,
+            links_down,
+            is_at_connection_limit: self.at_connection_limit.contains(&id),
+        }
     }
 
     /// Returns whether a broker is impaired, has a link that is down, or rejects new clients.
     pub fn is_handicapped(&self, id: BrokerId) -> bool {
-        self.handicap(id) != (false, 0, false)
+        self.handicap(id) != Handicap::default()
+    }
+
+    /// Returns the impaired brokers, starting with the one that has the greatest handicap.
+    pub(crate) fn impaired_worst_first(&self) -> Vec<BrokerId> {
+        let mut impaired: Vec<_> = self.impaired.iter().copied().collect();
+        impaired.sort_by_key(|id| Reverse(self.handicap(*id)));
+        impaired
     }
 
     /// Returns whether more links of a broker are down than of any other, so that it is the likely
     /// cause.
     pub fn has_most_links_down(&self, id: BrokerId) -> bool {
-        let mut others = self.links_down.iter().filter(|(other, _)| **other != id);
-        self.links_down
-            .get(&id)
-            .is_some_and(|own| others.all(|(_, count)| count < own))
+        let links = |id| {
+            let handicap = self.handicap(id);
+            (handicap.links_down_now, handicap.links_down)
+        };
+        let mut others = self.links_down.keys().filter(|other| **other != id);
+        self.links_down.contains_key(&id) && others.all(|other| links(*other) < links(id))
     }
 
     /// Returns the brokers whose link with broker `id` is down.
@@ -117,6 +152,13 @@ impl Cause {
             Self::Unreachable => "unreachable",
             Self::LinkDown(_) => "link_down",
         }
+    }
+
+    fn is_slowness(self) -> bool {
+        matches!(
+            self,
+            Self::DiskStalled | Self::DiskSlow | Self::CpuStarved | Self::NetworkSlow
+        )
     }
 
     /// Returns the other end of the link, if this is a link fault.

@@ -128,11 +128,11 @@ impl Replicas {
         self.ms(super::LAG_MS) + 6 * self.health.allowance_ms
     }
 
-    /// Stores the health monitor's latest assessment. If the set of impaired brokers has changed,
-    /// all partitions that this broker leads are rechecked, because impaired brokers may have to
-    /// leave their ISRs.
+    /// Stores the health monitor's latest assessment. If the impaired brokers have changed, all
+    /// partitions that this broker leads are rechecked, because impaired brokers may have to leave
+    /// their ISRs.
     pub(super) fn apply_health(&mut self, health: Assessment) {
-        if health.impaired != self.health.impaired {
+        if health.impaired_worst_first() != self.health.impaired_worst_first() {
             let led = self
                 .replicas
                 .iter()
@@ -156,7 +156,7 @@ impl Replicas {
             steady: self.steady,
             lag_ms_max: self.lag_ms_max(),
             heard_since: self.heard_since(),
-            impaired: &self.health.impaired,
+            impaired: &self.health.impaired_worst_first(),
         };
 
         let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {

@@ -10,7 +10,7 @@ use crate::control::image::{BrokerState, Image, PartitionEntry};
 use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartEpoch};
 use crate::record::{Batch, Compression};
 use crate::rules::{Rules, Weakening};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 /// The leader's state for one partition in one leader epoch.
 #[derive(Debug)]
@@ -111,8 +111,8 @@ pub(super) struct Criteria<'a> {
     /// A follower can join the ISR only if it has responded since this time.
     pub(super) heard_since: Mono,
     /// Brokers that are far slower than their peers. They would delay every commit, so they are
-    /// removed from the ISR unless too few members would remain.
-    pub(super) impaired: &'a BTreeSet<BrokerId>,
+    /// removed from the ISR in this order, unless too few members would remain.
+    pub(super) impaired: &'a [BrokerId],
 }
 
 /// The leader's view of one follower's progress.

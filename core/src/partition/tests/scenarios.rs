@@ -3,6 +3,7 @@
 use super::super::*;
 use super::world::*;
 use crate::control::Ticket;
+use crate::health::assessment::{Assessment, Cause, Fault};
 use crate::peer::messages::{
     AlterIsr, ReplicateItem, ReplicateOutcome, ReplicateReply, ReplicateRequest,
 };
@@ -883,4 +884,23 @@ fn of_a_gap_a_follower_takes_what_its_log_lacks() {
         (vec![(0, 1), (2, 1)], 5)
     );
     assert!(world.alarms.is_empty(), "{:?}", world.alarms);
+}
+
+#[test]
+fn a_follower_that_is_slow_leaves_the_isr_before_one_that_was() {
+    let mut world = settled();
+    for (slow, isr) in [(3, [1, 2]), (2, [1, 3])] {
+        let fault = Fault {
+            broker: BrokerId(slow),
+            cause: Cause::DiskSlow,
+        };
+        let health = Assessment {
+            faults: [fault].into(),
+            impaired: [2, 3].map(BrokerId).into(),
+            ..Assessment::default()
+        };
+        world.step(1, Input::Health(health));
+        world.run(1_000);
+        assert_eq!(world.isr(), isr);
+    }
 }

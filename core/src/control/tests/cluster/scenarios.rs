@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::feature::Feature;
+use crate::health::assessment::{Assessment, Cause, Fault};
 use crate::limits::{DELAY_PARTITIONS, DELAY_TOPIC};
 
 #[test]
@@ -555,16 +556,32 @@ fn deleted_topics_are_forgotten_once_every_broker_has_obeyed_and_not_before() {
 
 #[test]
 fn a_controller_whose_heartbeats_arrive_without_its_proposals_is_replaced() {
+    assert_stuck_controller_is_replaced(&Assessment {
+        links_down: [(b(1), 1), (b(2), 1), (b(3), 2)].into(),
+        ..Default::default()
+    });
+}
+
+#[test]
+fn a_stuck_controller_is_replaced_although_the_link_between_the_others_was_down() {
+    let cut = |id| Fault {
+        broker: b(id),
+        cause: Cause::LinkDown(b(3)),
+    };
+    assert_stuck_controller_is_replaced(&Assessment {
+        faults: [cut(1), cut(2)].into(),
+        links_down: [(b(1), 2), (b(2), 2), (b(3), 2)].into(),
+        ..Default::default()
+    });
+}
+
+fn assert_stuck_controller_is_replaced(health: &Assessment) {
     let mut cluster = Cluster::ready(&[1, 2, 3]);
     assert_eq!(cluster.controller(), Some(b(3)));
     cluster.loses_proposals = Some(b(3));
     cluster.give(b(3), Input::Need { level: 2 });
     cluster.run(1_000);
 
-    let health = crate::health::assessment::Assessment {
-        links_down: [(b(1), 1), (b(2), 1), (b(3), 2)].into(),
-        ..Default::default()
-    };
     for id in 1..=3 {
         cluster.give(b(id), Input::Health(health.clone()));
     }
