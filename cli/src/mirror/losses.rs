@@ -11,7 +11,7 @@ use crate::output::list;
 use crate::signals::say;
 use pubsub_core::ids::{Offset, TopicName};
 use pubsub_core::mirror::wire::ListedTopic;
-use pubsub_core::mirror::{CopyStatus, Origin};
+use pubsub_core::mirror::{CopyStatus, Mode, Origin};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -84,7 +84,7 @@ pub(super) async fn warn_of_groups(target: &Cluster, mirrors: &[&ListedTopic]) {
     }
 }
 
-/// Names the offsets that only the source has, if there is a source and it responds.
+/// Names the offsets and topics that only the source has, if there is a source and it responds.
 pub(super) async fn warn_of_records(args: &SourceArgs, target: &Cluster, promoted: &[Promoted]) {
     if !args.is_used() || promoted.is_empty() {
         return;
@@ -99,10 +99,38 @@ pub(super) async fn warn_of_records(args: &SourceArgs, target: &Cluster, promote
         Err(failure) => return failure.warn("can't list the missing offsets"),
     }
 
+    let listed = timeout(TIMEOUT, warn_of_topics(args, target)).await;
+    if let Err(failure) = listed.unwrap_or_else(|_| Err(Failure::local("that takes too long"))) {
+        failure.warn("can't list the topics that were not copied");
+    }
+
     let compared = timeout(TIMEOUT, warn_of_differences(args, target, promoted)).await;
     if let Err(failure) = compared.unwrap_or_else(|_| Err(Failure::local("that takes too long"))) {
         failure.warn("can't compare all copied records with the source's");
     }
+}
+
+/// Names the source's topics that had no mirror, such as those created after the worker stopped.
+async fn warn_of_topics(args: &SourceArgs, target: &Cluster) -> Result<(), Failure> {
+    let source = Source::new(args)?;
+    let listed = source.topics().await.map_err(Failure::of_source)?;
+    let own = target.list(false).await?.topics;
+    let copies = own.iter().filter(|it| it.mirror.source.is_some());
+    let copied: BTreeSet<_> = copies.map(|it| &it.name).collect();
+
+    let originals = listed
+        .topics
+        .iter()
+        .filter(|it| it.mirror.mode != Mode::Mirror);
+    let names = originals.map(|it| &it.name);
+    let missing: Vec<_> = names.filter(|name| !copied.contains(name)).collect();
+    if !missing.is_empty() {
+        say(&format!(
+            "[WARN] these topics of the source were never copied: {}",
+            list(missing)
+        ));
+    }
+    Ok(())
 }
 
 /// A source that was rolled back also has records of its own below the promoted ends.

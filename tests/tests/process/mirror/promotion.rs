@@ -470,6 +470,23 @@ async fn a_planned_promotion_repeats_the_last_purge_and_names_what_it_leaves() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_forced_promotion_names_the_topics_that_were_never_copied() {
+    let (source, target) = clusters(one_broker).await;
+    create(&source, json!({"name": "t"})).await;
+    publish(&source, "t", 0..3).await;
+    let mut worker = start_worker(&source, &target, "*");
+    await_copy(&source, &target, "t", 0).await;
+    worker.kill().await.unwrap();
+    create(&source, json!({"name": "late"})).await;
+
+    let forced = output(&mut command(&source, &target, &["promote", "--force"])).await;
+
+    let said = String::from_utf8_lossy(&forced.stderr);
+    assert!(forced.status.success(), "{said}");
+    assert!(said.contains("were never copied: late\n"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_forced_promotion_ends_at_its_timeout() {
     let target = Cluster::ready(one_broker()).await;
     let mut force = command(&target, &target, &["promote", "--force", "--timeout", "1s"]);
