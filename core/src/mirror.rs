@@ -23,9 +23,10 @@ const STALE_MS: u64 = 120_000;
 /// Otherwise a very short `delete.retention.ms` would be exceeded between any two snapshots.
 pub const BEHIND_MS_MIN: i64 = 30_000;
 
-/// What a mirror reports once it has fallen too far behind a compacted source.
+/// What a mirror reports once it has fallen too far behind a compacted source, or the reverse.
 pub const MISSED_TOMBSTONES: &str = "it may keep deleted keys, because it may have fallen behind by \
-    more than delete.retention.ms; to copy the source again, delete the topic in the target";
+    more than delete.retention.ms, or its source may keep some from its own time as a mirror; to \
+    copy the source again, delete the topic in the target";
 
 /// The generation of a *reserved* topic: an ordinary one that a worker has frozen, to find out whether
 /// it is empty and can become a mirror. Other frozen topics were freezing first, so theirs is greater.
@@ -112,7 +113,7 @@ pub struct Following {
     pub lag_records: u64,
     pub expired_records: u64,
     pub problem: Option<String>,
-    /// Whether the source may have removed tombstones before they were copied.
+    /// Whether one of the two topics may have removed tombstones before the other copied them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_lack_tombstones: bool,
 }
@@ -203,6 +204,8 @@ impl Mirroring {
             source: following.map(|it| it.source.clone()),
             predecessor: self.predecessor.clone(),
             copy: progress,
+            may_differ: self.mode != Mode::Mirror
+                && following.is_some_and(|it| it.may_lack_tombstones),
         }
     }
 }
@@ -220,6 +223,9 @@ pub struct Status {
     /// Present for a mirror.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy: Option<CopyStatus>,
+    /// Whether the topic had [`CopyStatus::may_lack_tombstones`] when it was promoted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_differ: bool,
 }
 
 impl Status {
@@ -247,7 +253,7 @@ pub struct CopyStatus {
     /// Why copying fails or has stopped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// Whether the source may have removed tombstones before they were copied.
+    /// See [`Following::may_lack_tombstones`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_lack_tombstones: bool,
 }

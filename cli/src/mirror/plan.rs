@@ -443,6 +443,7 @@ impl Planner {
         Follow {
             source,
             predecessor: topic.mirror.predecessor.clone(),
+            predecessor_may_differ: topic.mirror.may_differ,
             previous,
             promotion_stamp: stamp_of(targets),
             generation: next_generation(previous, targets),

@@ -467,6 +467,7 @@ fn claim_of(topic: &ListedTopic, listing: &Listing) -> Option<ModeChange> {
     let follow = Follow {
         source: topic.mirror.source.clone()?,
         predecessor: None,
+        predecessor_may_differ: false,
         previous,
         promotion_stamp: stamp_of(listing),
         generation: next_generation(previous, listing),

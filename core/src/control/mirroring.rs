@@ -224,7 +224,10 @@ fn create(
 
 /// `frozen_ms` is the time up to which the topic has the source's records, if it has any.
 fn new_mirror(follow: &Follow, frozen_ms: Option<i64>, now_ms: i64) -> Mirroring {
-    let config = &follow.settings.config;
+    // Only newer records are copied, so a difference in the older ones remains.
+    let may_lack_tombstones = frozen_ms.is_some_and(|ms| {
+        follow.predecessor_may_differ || outlasts_tombstones(&follow.settings.config, ms, now_ms)
+    });
     let following = Following {
         source: follow.source.clone(),
         since_ms: now_ms,
@@ -234,7 +237,7 @@ fn new_mirror(follow: &Follow, frozen_ms: Option<i64>, now_ms: i64) -> Mirroring
         lag_records: 0,
         expired_records: 0,
         problem: None,
-        may_lack_tombstones: frozen_ms.is_some_and(|ms| outlasts_tombstones(config, ms, now_ms)),
+        may_lack_tombstones,
     };
     Mirroring {
         mode: Mode::Mirror,
@@ -513,6 +516,7 @@ mod tests {
                 topic_id: "topic".to_owned(),
             },
             predecessor: None,
+            predecessor_may_differ: false,
             previous: None,
             promotion_stamp: 0,
             generation: 1,

@@ -126,6 +126,9 @@ pub struct Follow {
     pub source: Origin,
     /// The source's own predecessor.
     pub predecessor: Option<Predecessor>,
+    /// The source's [`Status::may_differ`]. Version 0.4.0 ignores it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub predecessor_may_differ: bool,
     /// The topic's current generation, or `None` if the topic must not exist. With 0, the topic
     /// is only reserved. For a reserved topic, the caller has checked that it never had a record.
     pub previous: Option<u64>,

@@ -1,8 +1,8 @@
 //! Tombstones that the source removed under settings which it no longer has.
 
 use super::{
-    WAIT_MAX, await_copy, await_field, call, clusters, create, one_broker, promote, records,
-    start_worker,
+    WAIT_MAX, await_copy, await_field, call, clusters, command, create, done, one_broker, promote,
+    records, start_worker,
 };
 use anyhow::ensure;
 use pubsub_tests::cluster::Cluster;
@@ -88,5 +88,25 @@ async fn a_short_outage_is_no_proof_that_no_tombstone_was_missed() {
         delete_without_trace(&source, stays_compacted).await;
 
         assert_eq!(promote(&source, &target).await["may_differ"], true);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_warning_outlasts_every_switch_until_the_topic_is_copied_again() {
+    let (first, second) = with_key().await;
+    copy_and_stop(&first, &second).await;
+    delete_without_trace(&first, true).await;
+
+    for (source, target) in [(&first, &second), (&second, &first), (&first, &second)] {
+        let arguments = ["promote", "--topic", "t", "-o", "json"];
+        let promoted = done(&mut command(source, target, &arguments)).await;
+        assert_eq!(promoted["may_differ"], true);
+    }
+
+    call(&first, "DELETE /admin/topics/t", Value::Null).await;
+    for (source, target) in [(&second, &first), (&first, &second)] {
+        let arguments = ["promote", "--topic", "t", "-o", "json"];
+        let promoted = done(&mut command(source, target, &arguments)).await;
+        assert_eq!(promoted["may_differ"], Value::Null);
     }
 }
