@@ -1,8 +1,10 @@
 //! The data that a backup exports from the brokers and that a restore imports, and the rules that
 //! validate this data.
 
+mod failures;
 mod marks;
 
+pub use failures::FailureHashes;
 pub use marks::{Marks, Span};
 
 use crate::ids::{ConsumerId, GroupId, Offset, Reader, TopicName};
@@ -22,8 +24,8 @@ use std::collections::BTreeMap;
 /// dead letters and selectors, which clients of release 0.3.0 cannot parse. It is not a query
 /// parameter, because brokers of that release reject unknown parameters.
 pub const WITH_DISCARDED_HEADER: &str = "x-pubsub-with-discarded";
-/// Request header of an export of progress. With the value `true`, the entries include the later
-/// parts of large queues, which clients of release 0.4.0 cannot parse.
+/// Request header of an export of progress. With the value `true`, the entries include those with
+/// a [`Progress::part`] above 0, which clients of release 0.4.0 cannot parse.
 pub const WITH_PARTS_HEADER: &str = "x-pubsub-with-parts";
 /// Response header of an export: the first offset that the partition retains.
 pub const LOG_START_HEADER: &str = "x-pubsub-log-start";
@@ -186,7 +188,7 @@ pub struct Progress {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub selectors: Vec<Selector>,
-    /// Above 0, the entry has further acknowledged jobs and retries of a large queue. Importing it requires feature level 10.
+    /// Above 0, the entry has further acknowledged jobs and retries of a large queue, or `redriven.failures`. Importing it requires feature level 10.
     #[serde(default, skip_serializing_if = "is_first")]
     pub part: u32,
 }
@@ -211,6 +213,10 @@ pub struct RedrivenLetters {
     #[serde(default, skip_serializing_if = "Marks::is_empty")]
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<Vec<u64>>))]
     pub discarded: Marks,
+    /// Identifies the failures that were redriven last, in all partitions. Only an entry with a `part` above 0 has it.
+    #[serde(default, skip_serializing_if = "FailureHashes::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub failures: FailureHashes,
 }
 
 impl RedrivenLetters {
@@ -219,6 +225,7 @@ impl RedrivenLetters {
             topic,
             ranges,
             discarded: Marks::default(),
+            failures: FailureHashes::default(),
         }
     }
 
@@ -263,6 +270,13 @@ impl Progress {
             (None, Some(consumer)) => Reader::Consumer(consumer.clone()),
             (None, None) => Reader::Anonymous,
         }
+    }
+
+    /// Returns whether the entry has [`RedrivenLetters::failures`].
+    pub fn has_redriven_failures(&self) -> bool {
+        self.redriven
+            .as_ref()
+            .is_some_and(|it| !it.failures.is_empty())
     }
 
     /// Removes the progress that refers to offsets at or after `end`, the log end.
@@ -334,6 +348,11 @@ impl Progress {
         {
             return Err(ImportError::Invalid(
                 "the field redriven requires group_id, and ascending ranges",
+            ));
+        }
+        if self.has_redriven_failures() && self.part == 0 {
+            return Err(ImportError::Invalid(
+                "the field redriven.failures requires a part above 0",
             ));
         }
         if self.group_id.is_none() && !(self.acknowledged.is_empty() && self.retries.is_empty()) {

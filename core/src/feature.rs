@@ -143,6 +143,8 @@ pub enum Feature {
     SkippedKeys,
     /// The image holds which tombstones may have expired under a topic's earlier settings.
     EarlierExpiry,
+    /// Backups and mirrors hold the hashes of redriven failures.
+    RedrivenFailures,
 }
 
 impl Feature {
@@ -214,6 +216,7 @@ impl Feature {
             | Self::SqsQueues
             | Self::SkippedKeys
             | Self::EarlierExpiry
+            | Self::RedrivenFailures
             | Self::ReservedSelectors => 10,
         }
     }

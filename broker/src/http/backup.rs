@@ -120,7 +120,7 @@ pub(crate) async fn import_records(
         ("X-Pubsub-With-Discarded" = Option<String>, Header, description = "With `true`, the entries include \
             discarded dead letters"),
         ("X-Pubsub-With-Parts" = Option<String>, Header, description = "With `true`, a large queue has \
-            several entries. Otherwise it has only the first, and a restore repeats the jobs of the others"),
+            several entries, and `redriven.failures` is included. Without those entries, a restore repeats jobs"),
     ),
     responses((status = 200, description = "One page", body = ProgressPage))
 )]

@@ -10,6 +10,7 @@ use crate::output::list;
 use crate::signals::say;
 use pubsub_core::control::kafka_settings::compaction_timing;
 use pubsub_core::control::mirrored_config;
+use pubsub_core::feature::Feature;
 use pubsub_core::ids::{Offset, TopicName};
 use pubsub_core::mirror::wire::{
     Action, Follow, ListedTopic, Listing, ModeChange, Position, StateChange, StateEdit,
@@ -113,6 +114,8 @@ pub(super) struct Plan {
     pub(super) writable_in_both: Vec<TopicName>,
     /// The source's topics that are not selected.
     pub(super) left_out: Vec<TopicName>,
+    /// Whether the target can store the hashes of redriven failures.
+    pub(super) copies_failures: bool,
     /// Whether a topic was to be reserved, so that the next plan can check it.
     has_reserved: bool,
 }
@@ -123,6 +126,7 @@ impl Plan {
             && self.stopped.keys().eq(other.stopped.keys())
             && self.permanent_reasons().eq(other.permanent_reasons())
             && self.writable_in_both == other.writable_in_both
+            && self.copies_failures == other.copies_failures
     }
 
     fn permanent_reasons(&self) -> impl Iterator<Item = &String> {
@@ -213,7 +217,10 @@ impl Planner {
             ));
         }
 
-        let mut plan = Plan::default();
+        let mut plan = Plan {
+            copies_failures: targets.feature_level >= Feature::RedrivenFailures.level(),
+            ..Plan::default()
+        };
         let mut unmatched = self.survey(&sources.cluster_id, &targets);
         let has_switched = self.has_switched(&sources.cluster_id, &targets);
         let mut takeover = Takeover::new(target, &targets);

@@ -19,6 +19,7 @@ use crate::limits::{REDRIVE_BATCH_BYTES, REDRIVE_JOBS_REMEMBERED, REDRIVE_RANGES
 pub use copies::with_backup_marks;
 pub use discard::{Discards, Excluded, Exclusion};
 pub use letter::{ADDED_HEADERS, Letter};
+use pubsub_api::backup::FailureHashes;
 pub use pubsub_api::backup::{Marks, Span};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -311,6 +312,27 @@ impl Ledger {
             return Err(TooManyRanges);
         }
         Ok((after != marks).then_some(Change::Mark(partition, spans)))
+    }
+
+    /// Returns the change that adds the hashes of redriven failures from a backup, or `None` if it
+    /// would add none. They count as older than the ledger's own, so an import never displaces one.
+    pub(super) fn import_failures(&self, saved: &FailureHashes) -> Option<Change> {
+        if saved.is_empty() {
+            return None;
+        }
+        let mut known: BTreeSet<u64> = self.recent.iter().copied().collect();
+        let space = REDRIVE_JOBS_REMEMBERED.saturating_sub(self.recent.len());
+        let newest_first = saved.as_slice().iter().rev();
+
+        let mut ledger = self.clone();
+        for job in newest_first.filter(|job| known.insert(**job)).take(space) {
+            ledger.recent.push_front(*job);
+        }
+        (ledger.recent != self.recent).then_some(Change::Whole(ledger))
+    }
+
+    pub(super) fn failures(&self) -> FailureHashes {
+        self.recent.iter().copied().collect()
     }
 
     pub(super) fn marks_of(&self, partition: u32) -> Marks {

@@ -125,9 +125,15 @@ async fn replayed(service: &Service, partition: TopicPartition) -> ServiceResult
         ));
     }
     let image = service.image().await?;
-    Ok(groups.export(0, |id| {
+    let mut all = groups.export(0, |id| {
         image.topics.get(&id).map(|topic| topic.name.to_string())
-    }))
+    });
+
+    // While the cluster can still be rolled back, release 0.4.0 must be able to read its backups.
+    if !image.has(Feature::RedrivenFailures) {
+        all.retain(|entry| !entry.has_redriven_failures());
+    }
+    Ok(all)
 }
 
 /// Imports one exported progress entry. This advances the entry's group or consumer to the exported
@@ -196,9 +202,12 @@ pub(in crate::service) async fn allow_part(
     if progress.part == 0 {
         return Ok(());
     }
-    service
-        .require_level(Feature::LargeQueues, "the state of a large queue")
-        .await
+    let (feature, description) = if progress.has_redriven_failures() {
+        (Feature::RedrivenFailures, "the hashes of redriven failures")
+    } else {
+        (Feature::LargeQueues, "the state of a large queue")
+    };
+    service.require_level(feature, description).await
 }
 
 impl Operation for ExportProgress {

@@ -135,7 +135,9 @@ async fn check(service: &Service, topic: &Topic) -> ServiceResult<()> {
     service.request_queue_history();
     service
         .require_level(Feature::Redrive, "redriving dead letters")
-        .await
+        .await?;
+    service.adopts(Feature::RedrivenFailures).await;
+    Ok(())
 }
 
 /// Returns a "skipped" entry for each selected offset that is at or past the end of its partition

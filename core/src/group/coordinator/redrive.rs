@@ -87,27 +87,39 @@ impl Ledgers {
     }
 
     /// Exports the ranges of redriven and discarded dead letters for a backup. A ledger yields one
-    /// `Progress` entry per partition of its dead-letter topic. Skips a ledger if `name_of` returns
-    /// `None` for that topic.
+    /// `Progress` entry per partition of its dead-letter topic, and one with the hashes of its
+    /// redriven failures. Skips a ledger if `name_of` returns `None` for that topic.
     pub(super) fn export(&self, name_of: impl Fn(TopicId) -> Option<String>) -> Vec<Progress> {
         let mut all = Vec::new();
         for (id, ledger) in &self.0 {
             let Some(name) = name_of(id.dead_letter_topic) else {
                 continue;
             };
-            all.extend(ledger.partitions().into_iter().map(|partition| {
-                let mut letters =
-                    RedrivenLetters::new(id.topic.clone(), ledger.marks_of(partition));
-                letters.discarded = ledger.discarded_of(partition);
-
+            let entry = |partition, part, letters| {
                 let mut progress = Progress::default();
                 progress.topic = name.clone();
                 progress.partition = partition;
+                progress.part = part;
                 progress.group_id = Some(id.group.clone());
                 progress.committed = -1;
                 progress.redriven = Some(letters);
                 progress
-            }));
+            };
+
+            for partition in ledger.partitions() {
+                let mut letters =
+                    RedrivenLetters::new(id.topic.clone(), ledger.marks_of(partition));
+                letters.discarded = ledger.discarded_of(partition);
+                all.push(entry(partition, 0, letters));
+            }
+
+            // The hashes belong to no partition, and outlive the ranges. As a later part, they are
+            // not sent to clients of release 0.4.0.
+            let mut letters = RedrivenLetters::new(id.topic.clone(), Marks::default());
+            letters.failures = ledger.failures();
+            if !letters.failures.is_empty() {
+                all.push(entry(0, 1, letters));
+            }
         }
         all
     }
@@ -129,7 +141,8 @@ impl Ledgers {
     }
 
     /// Imports the ranges of redriven and discarded dead letters from a backup, for one partition of
-    /// a dead-letter topic. The ranges are merged with the ranges that the ledger already has.
+    /// a dead-letter topic, and the hashes of redriven failures. They are merged with those that the
+    /// ledger already has.
     pub(super) fn import(
         &mut self,
         group: &GroupId,
@@ -148,7 +161,9 @@ impl Ledgers {
         let partition = dead_letters.partition;
         let redriven = ledger.import(partition, &saved.ranges)?;
         let discarded = ledger.add_discarded(vec![(partition, saved.discarded.clone())])?;
-        for change in redriven.into_iter().chain(discarded) {
+        // This change replaces the whole ledger, so it must be applied first.
+        let failures = ledger.import_failures(&saved.failures);
+        for change in [failures, redriven, discarded].into_iter().flatten() {
             next.records.push(self.change(id.clone(), Some(change)));
         }
         Ok(())
@@ -269,8 +284,23 @@ mod tests {
         }
         assert_eq!(
             (restored.export(0, name_of), restored.next.records.len()),
-            (saved, 1)
+            (saved, 2)
         );
+    }
+
+    #[test]
+    fn an_entry_with_both_ranges_and_failures_is_imported_whole() {
+        let name_of = |_| Some("jobs.dead".to_owned());
+        let saved = coordinator().export(0, name_of);
+        let [mut both, failures] = saved.clone().try_into().unwrap();
+        both.redriven.as_mut().unwrap().failures = failures.redriven.unwrap().failures;
+        assert!(both.check().is_err());
+        both.part = 1;
+
+        let mut restored = Groups::new();
+        assert_eq!(restored.import(0, DEAD, &both), Ok(Ok(())));
+        assert_eq!(restored.export(0, name_of), saved);
+        assert_eq!(replayed(&restored.next.records), restored.redrives.0);
     }
 
     #[test]

@@ -199,6 +199,23 @@ fn a_full_ledger_fits_one_record_and_shrinks_by_merging_or_trimming() {
 }
 
 #[test]
+fn imported_failures_are_recognized_and_never_displace_the_ledgers_own() {
+    let mut ledger = Ledger::default();
+    let intent = open(&mut ledger, plan(1, vec![(0, 1)], vec![candidate(0, 0)]));
+    run(&mut ledger, Operation::Finish(intent.id));
+
+    let count = REDRIVE_JOBS_REMEMBERED as u64;
+    let saved = FailureHashes::from_iter(1..=count);
+    ledger.apply(ledger.import_failures(&saved).unwrap());
+    assert_eq!(ledger.failures(), (2..=count).chain([0]).collect());
+    assert_eq!(ledger.import_failures(&saved), None);
+
+    let letters = vec![candidate(1, 0), candidate(2, 1), candidate(3, 2)];
+    let intent = open(&mut ledger, plan(2, vec![(1, 4)], letters));
+    assert_eq!(intent.jobs, [1]);
+}
+
+#[test]
 fn only_records_that_name_the_queue_and_a_place_in_it_are_its_dead_letters() {
     let is_letter = |group: &str, topic: &str, partition: &str| {
         let headers = serde_json::json!({

@@ -123,3 +123,28 @@ async fn the_copies_of_a_key_stay_in_order_after_partitions_are_added() {
         assert_eq!(values(&copies), [1, 2], "{key}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_letter_that_was_written_twice_is_redriven_once_across_restores() {
+    let cluster = CLUSTER.get().await;
+    let queue = Queue::create(&cluster, "rf=3").await;
+    let dead = queue.create_dead_letter_topic().await;
+    queue.write_letters(&dead, 0..2, 1).await;
+    assert_eq!(queue.redrive().await, (2, 0, 0));
+    queue.write_letters(&dead, 1..3, 1).await;
+
+    queue.back_up_and_restore().await;
+    assert_eq!(queue.redrive().await.0, 1);
+    assert_eq!(values(&queue.records(0).await), [0, 1, 2]);
+
+    // Once the earlier dead letters are deleted, no offset shows that their jobs were redriven.
+    let purge = format!("POST /admin/topics/{}/purge", dead.name);
+    let earlier = json!({"partition": 0, "before_offset": 4});
+    queue.call(&purge, earlier).await;
+    assert_eq!(queue.redrive().await, (0, 0, 0));
+    queue.write_letters(&dead, 0..4, 1).await;
+
+    queue.back_up_and_restore().await;
+    assert_eq!(queue.redrive().await.0, 1);
+    assert_eq!(values(&queue.records(0).await), [0, 1, 2, 3]);
+}
