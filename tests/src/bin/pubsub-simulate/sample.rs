@@ -51,6 +51,7 @@ const SITUATIONS: &[&str] = &[
     "a queue with available jobs is paused",
     "a Kafka record is redriven",
     "a queue with redriven dead letters is restored",
+    "a repeated dead letter is redriven",
     "a dead letter is discarded",
     "retention deletes finished jobs",
     "a share consumer acknowledges a job",

@@ -361,7 +361,9 @@ impl Run {
         self.topics[topic].queues[queue].redriven.insert(position);
         // The broker may have written more than one dead letter for the same failed job. Only the
         // first redrive for that job stores a record.
-        if self.topics[topic].queues[queue].redriven_jobs.insert(job) {
+        let is_first = self.topics[topic].queues[queue].redriven_jobs.insert(job);
+        self.reach("a repeated dead letter is redriven", !is_first);
+        if is_first {
             let found = self.read_new(topic, partition).await?;
             ensure!(
                 found.len() == 1,

@@ -4,6 +4,7 @@ use super::faults::Fault;
 use super::operation::{Action, Ending, Membership, Operation, Protocol, Verdict, Victim};
 use super::plan::Setup;
 use super::record::{Headers, Key, Payload, Sample};
+use super::run::TOPICS;
 use pubsub_tests::kafka::transactions::Version;
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -243,6 +244,14 @@ impl Choices {
         self.with(|c| Action::Republish {
             protocol: c.protocol(),
             to: c.one_of(&[0, 1]),
+        })
+    }
+
+    /// Writes the newest dead letter again, as a broker does if it gets no response.
+    pub(super) fn repeat_dead_letter(&mut self) -> Operation {
+        self.on(Action::Republish {
+            protocol: Protocol::Http,
+            to: self.topic + TOPICS,
         })
     }
 

@@ -279,6 +279,13 @@ impl Run {
         self.publish_keyed(0, Sample(Key::None, Payload::Text, Headers::None), false, 0)
             .await?;
 
+        // A failure that the source has redriven must not be redriven again.
+        for topic in 0..TOPICS {
+            for queue in 0..self.topics[topic].queues.len() {
+                self.redrive(topic, queue).await?;
+            }
+        }
+
         // The readers of the pattern resume with their positions in the source.
         self.follow_selector().await
     }

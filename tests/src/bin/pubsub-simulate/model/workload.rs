@@ -171,6 +171,7 @@ const DEAD_LETTERS: Feature = Feature {
                 c.ack(Verdict::Dead),
                 c.redrive(),
                 c.take(),
+                c.repeat_dead_letter(),
             ]
         },
         |c| {
@@ -178,6 +179,7 @@ const DEAD_LETTERS: Feature = Feature {
                 c.take(),
                 c.ack(Verdict::Dead),
                 c.redrive(),
+                c.repeat_dead_letter(),
                 c.disruption(),
                 c.redrive(),
             ]
