@@ -583,7 +583,8 @@ async fn warn_of_transactions(client: &Client, manifest: &Manifest) {
         .filter(|topic| open.contains(&topic.name))
     {
         say(&format!(
-            "[WARN] topic {} has an open transaction: while it stays open, the records behind it are not saved",
+            "[WARN] topic {} has an open transaction: while it stays open, the records behind it are not saved, \
+             even dead letters and jobs that count as redriven",
             topic.name
         ));
     }

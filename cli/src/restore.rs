@@ -4,6 +4,7 @@ mod fill;
 mod import;
 mod owners;
 mod queues;
+mod redrives;
 mod state;
 mod topics;
 
@@ -403,6 +404,7 @@ impl<'a> Restore<'a> {
     async fn prepare(&self, failures: &mut Failures) -> Option<Vec<Target<'a>>> {
         let backup = Backup::new(&self.client);
         let mut targets = Vec::new();
+        let mut new_topics = BTreeSet::new();
         let mut too_old = false;
         let is_plain = self.manifest.version == FORMAT_PLAIN;
         for topic in &self.manifest.topics {
@@ -413,6 +415,11 @@ impl<'a> Restore<'a> {
             } else {
                 backup.import(&topic.name, 0, 0..0, &[]).await
             };
+            let is_absent =
+                |error: &CallError| error.problem_code() == Some(ProblemCode::TopicNotFound);
+            if probe.as_ref().err().is_none_or(is_absent) {
+                new_topics.insert(topic.name.as_str());
+            }
             let republished = match probe {
                 Ok(()) => Ok(too_old),
                 Err(error) if is_unsupported(&error) && !is_plain => {
@@ -460,6 +467,7 @@ impl<'a> Restore<'a> {
                  been running 0.3.0 or later for ten minutes",
             );
         }
+        redrives::warn_of_earlier(&backup, &new_topics).await;
         Some(targets)
     }
 
