@@ -20,6 +20,8 @@ if command == "publish":
 else:
     settings = {"group_id": option, "auto_offset_reset": "earliest"}
     consumer = KafkaConsumer(topic, bootstrap_servers=brokers.split(","), **settings)
+    # A group leader that lacks the metadata has to rejoin, which this client can fail to complete.
+    consumer.partitions_for_topic(topic)
     reader = threading.Thread(target=sys.stdin.read)
     reader.start()
     while reader.is_alive():

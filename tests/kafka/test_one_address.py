@@ -186,6 +186,8 @@ def test_a_group_goes_on_when_a_broker_dies(cluster: Cluster, balancer: Balancer
         consumer = kafka.KafkaConsumer(
             topic, bootstrap_servers=balancer.address, group_id=group, auto_offset_reset="earliest"
         )
+        # A group leader that lacks the metadata has to rejoin, which this client can fail to complete.
+        eventually("the consumer knows the topic", lambda: consumer.partitions_for_topic(topic) or None)
         while not over.is_set():
             for messages in consumer.poll(200).values():
                 seen["kafka-python"].update(message.value.decode() for message in messages)
