@@ -392,15 +392,15 @@ async fn bind_and_open(
     let (volume, error) = corrupt_volume(config, error)?;
 
     tracing::error!(%error, "the volume is corrupt; checking whether other brokers hold all its records");
+    let boot = volume.hard.as_ref().map(|hard| hard.boot);
+    let announcement = listeners.announcement(shared.me, volume.storage_id, boot, shared.run_id);
     let rejoin = Rejoin {
+        me: shared.me,
         rules: shared.rules,
         peers: shared.peers.clone(),
         endpoints: shared.endpoints.clone(),
         configured: config.peers.keys().copied().collect(),
-        discovery: config
-            .discovery_url
-            .clone()
-            .map(|url| (url, listeners.announcement(&volume.hard, shared.run_id))),
+        discovery: config.discovery_url.clone().map(|url| (url, announcement)),
     };
     // Close the listeners while the volume is being replaced, so that clients get a refused
     // connection and try another broker.
@@ -437,7 +437,7 @@ async fn require_coverage(
     volume: &CorruptVolume,
     error: OpenError,
 ) -> anyhow::Result<()> {
-    match rejoin.await_coverage(&volume.hard).await {
+    match rejoin.await_coverage(volume).await {
         Ok(()) => Ok(()),
         Err(reason) => Err(error).context(format!(
             "the volume is corrupt, and was kept because {reason:#}"
@@ -445,14 +445,15 @@ async fn require_coverage(
     }
 }
 
-/// Locks the volume if `error` shows that it is corrupt, and it is this broker's. Otherwise fails
-/// with `error`.
+/// Locks the volume if `error` shows that it is corrupt, and it may be this broker's. Otherwise
+/// fails with `error`.
 fn corrupt_volume(config: &Config, error: OpenError) -> anyhow::Result<(CorruptVolume, OpenError)> {
     let volume = error
         .is_corruption()
         .then(|| CorruptVolume::open(&config.data_dir))
         .flatten();
-    match volume.filter(|volume| volume.hard.broker_id == config.broker_id) {
+    let is_own = |hard: &Hard| hard.broker_id == config.broker_id;
+    match volume.filter(|volume| volume.hard.as_ref().is_none_or(is_own)) {
         Some(volume) => Ok((volume, error)),
         None => Err(error).context("open the volume"),
     }
@@ -488,7 +489,10 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
         shared.endpoints.remember(image);
     }
     let found = Found::of(&opened.hard, shared.run_id, &opened.replicas);
-    let announcement = listeners.announcement(&opened.hard, shared.run_id);
+    let Hard {
+        storage_id, boot, ..
+    } = opened.hard;
+    let announcement = listeners.announcement(shared.me, storage_id, Some(boot), shared.run_id);
     let (control_task, control) = shared
         .control(&config, &listeners, opened.meta, opened.hard)
         .await?;

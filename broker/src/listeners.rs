@@ -7,8 +7,7 @@ use crate::net::tls::{Certificate, Encryption};
 use crate::net::{bind, server};
 use crate::service::Service;
 use crate::{http, kafka_ports, shutdown};
-use pubsub_core::control::Hard;
-use pubsub_core::ids::RunId;
+use pubsub_core::ids::{BrokerId, RunId, StorageId};
 use pubsub_core::wire::discovery::DiscoveryEndpoint;
 use std::net::SocketAddr;
 use tokio::net::TcpListener;
@@ -86,16 +85,22 @@ impl Listeners {
     }
 
     /// Returns this process's registration for discovery.
-    pub(crate) fn announcement(&self, hard: &Hard, run_id: RunId) -> DiscoveryEndpoint {
+    pub(crate) fn announcement(
+        &self,
+        broker_id: BrokerId,
+        storage_id: StorageId,
+        boot: Option<u64>,
+        run_id: RunId,
+    ) -> DiscoveryEndpoint {
         DiscoveryEndpoint {
-            broker_id: hard.broker_id,
+            broker_id,
             api_base: self.api_base.clone(),
             election_host: self.peer_addr.ip().to_string(),
             election_port: self.peer_addr.port(),
             peer_base: Some(self.peer_base.clone()),
-            storage_id: Some(hard.storage_id),
+            storage_id: Some(storage_id),
             run_id: Some(run_id),
-            boot: Some(hard.boot),
+            boot,
         }
     }
 }

@@ -371,20 +371,21 @@ async fn leaving(State(peers): State<Peers>, body: Bytes) -> Result<Response, Re
 /// Reports whether this broker holds the records of the calling broker, whose volume is corrupt.
 async fn coverage(State(peers): State<Peers>, body: Bytes) -> Result<Response, Refusal> {
     let request: CoverageRequest = serde_json::from_slice(&body)?;
-    check_recipient(&peers, request.to, Some(request.cluster))?;
+    check_recipient(&peers, request.to, request.cluster())?;
 
     let broker = peers.service.cluster_layer();
     let status = broker.status();
     let image = broker
         .image()
-        .filter(|_| status.registered && status.controller.is_some());
+        .filter(|_| status.registered && status.controller.is_some())
+        .filter(|image| request.is_about_own_volume(image));
     let is_intact = |partition| !broker.inner.store.corruption().affects(partition);
     match image.and_then(|image| Coverage::of(&image, broker.id(), request.from, is_intact)) {
         Some(coverage) => Ok(axum::Json(coverage).into_response()),
         None => Err(refuse(
             StatusCode::SERVICE_UNAVAILABLE,
             "UNAVAILABLE",
-            "no controller has fenced that broker yet",
+            "no controller has fenced that broker with that volume",
         )),
     }
 }

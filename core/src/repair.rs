@@ -3,7 +3,7 @@
 //! Source: Alagappan et al., *Protocol-Aware Recovery for Consensus-Based Storage* (2018).
 
 use crate::control::image::Image;
-use crate::ids::{At, BrokerId, ClusterId, LeaderEpoch, Offset, TopicPartition};
+use crate::ids::{At, BrokerId, ClusterId, LeaderEpoch, Offset, StorageId, TopicPartition};
 use crate::record::Batch;
 use crate::rules::{Rules, Weakening};
 use serde::{Deserialize, Serialize};
@@ -51,8 +51,41 @@ pub struct CoverageRequest {
     pub from: BrokerId,
     /// The receiver.
     pub to: BrokerId,
-    /// The cluster that the corrupt volume belongs to.
-    pub cluster: ClusterId,
+    #[serde(flatten)]
+    pub identity: VolumeIdentity,
+}
+
+/// What shows that a corrupt volume is the one that its broker has used in the receiver's cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum VolumeIdentity {
+    /// The election state names the sender, and this cluster.
+    Cluster(ClusterId),
+    /// The election state is lost, and `pubsub.sqlite` has this id. Brokers of release 0.4.0 cannot
+    /// parse such a request, so they confirm nothing.
+    Storage(StorageId),
+}
+
+impl CoverageRequest {
+    /// Returns the sender's cluster, if it knows that.
+    pub fn cluster(&self) -> Option<ClusterId> {
+        match self.identity {
+            VolumeIdentity::Cluster(id) => Some(id),
+            VolumeIdentity::Storage(_) => None,
+        }
+    }
+
+    /// Returns whether the volume is the sender's. Otherwise it may hold other partitions than the
+    /// sender's in `image`, so their replicas prove nothing about it.
+    pub fn is_about_own_volume(&self, image: &Image) -> bool {
+        match self.identity {
+            VolumeIdentity::Cluster(id) => id == image.cluster_id,
+            VolumeIdentity::Storage(id) => {
+                let registered = image.brokers.get(&self.from);
+                registered.is_some_and(|broker| broker.storage_id == id)
+            }
+        }
+    }
 }
 
 /// A broker's response to a broker whose volume is corrupt. For each partition on the corrupt
@@ -167,6 +200,15 @@ pub fn may_replace_volume(
 mod tests {
     use super::*;
     use crate::ids::TopicId;
+
+    #[test]
+    fn a_request_with_a_cluster_has_the_form_of_earlier_releases() {
+        let id = uuid::Uuid::from_u128(7);
+        let released = serde_json::json!({"from": 1, "to": 2, "cluster": id});
+        let request: CoverageRequest = serde_json::from_value(released.clone()).expect("valid");
+        assert_eq!(request.identity, VolumeIdentity::Cluster(ClusterId(id)));
+        assert_eq!(serde_json::to_value(request).expect("plain data"), released);
+    }
 
     /// Returns a broker's `Coverage` response in a cluster with three voters. The corrupt volume
     /// has partitions 0 and 1, and the responding broker has intact replicas of the partitions in

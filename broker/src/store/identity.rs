@@ -98,6 +98,12 @@ pub(super) fn compare(
     Ok(boot)
 }
 
+/// Reads the volume's id from `pubsub.sqlite`, without verifying that file.
+pub(super) fn peek_storage_id(paths: &Paths) -> Option<StorageId> {
+    let records = schema::open_reader(&paths.records).ok()?;
+    Some(stored(&records).ok()??.0)
+}
+
 fn stored(records: &Connection) -> rusqlite::Result<Option<(StorageId, Option<i64>)>> {
     let read =
         |row: &rusqlite::Row<'_>| Ok((StorageId(Uuid::from_bytes(row.get(0)?)), row.get(1)?));

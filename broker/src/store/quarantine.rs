@@ -3,9 +3,11 @@
 
 use super::Store;
 use super::error::OpenError;
+use super::identity::peek_storage_id;
 use super::meta::Copies;
 use super::volume::{self, Paths, SQLITE_FILES, VolumeLock, io, suffixed, sync_directory};
 use pubsub_core::control::Hard;
+use pubsub_core::ids::StorageId;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
@@ -15,25 +17,34 @@ const PREFIX: &str = "corrupt-";
 /// exists, the move is always completed. After a crash, the next startup finishes it.
 const UNFINISHED: &str = "corrupt.partial";
 
-/// A volume whose records cannot be opened. It stays locked, so that no other process can use it.
+/// A volume that cannot be opened. It stays locked, so that no other process can use it.
 pub(crate) struct CorruptVolume {
-    /// The volume's election state, which is intact.
-    pub(crate) hard: Hard,
+    pub(crate) storage_id: StorageId,
+    /// The volume's election state, unless both copies of it are corrupt.
+    pub(crate) hard: Option<Hard>,
     paths: Paths,
     _lock: VolumeLock,
 }
 
 impl CorruptVolume {
-    /// Locks the volume in `dir` and reads its election state. Returns `None` if either step fails,
-    /// because only the election state proves which broker the volume belongs to.
+    /// Locks the volume in `dir` and reads its identity. Returns `None` if either step fails,
+    /// because nothing then proves which broker the volume belongs to.
     pub(crate) fn open(dir: &Path) -> Option<Self> {
         let paths = Paths::new(dir);
         if !paths.meta.exists() && !paths.meta_copy.exists() {
             return None;
         }
         let lock = volume::take(&paths).ok()?;
-        let (hard, _) = Copies::open(&paths).ok()?.newest(None)?;
+        let (storage_id, hard) = match Copies::open(&paths) {
+            Ok(copies) => {
+                let (hard, _) = copies.newest(None)?;
+                (hard.storage_id, Some(hard))
+            }
+            Err(error) if error.is_corruption() => (peek_storage_id(&paths)?, None),
+            Err(_) => return None,
+        };
         Some(Self {
+            storage_id,
             hard,
             paths,
             _lock: lock,

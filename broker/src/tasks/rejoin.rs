@@ -1,13 +1,15 @@
-//! Rejoining the cluster after catalog corruption. The broker starts over with an empty volume,
-//! once the other brokers confirm that they hold all its records.
+//! Rejoining the cluster after corruption of the catalog or of the election state. The broker starts
+//! over with an empty volume, once the other brokers confirm that they hold all its records.
 
 use crate::peer::endpoints::Endpoints;
 use crate::peer::rpc::PeerClient;
+use crate::store::CorruptVolume;
 use anyhow::Context;
 use futures::future::join_all;
-use pubsub_core::control::Hard;
 use pubsub_core::ids::BrokerId;
-use pubsub_core::repair::{Coverage, CoverageRequest, StillNeeded, may_replace_volume};
+use pubsub_core::repair::{
+    Coverage, CoverageRequest, StillNeeded, VolumeIdentity, may_replace_volume,
+};
 use pubsub_core::rules::Rules;
 use pubsub_core::wire::discovery::{DiscoveryEndpoint, DiscoveryMap};
 use std::collections::BTreeSet;
@@ -26,6 +28,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The client and addresses with which a broker that has a corrupt volume contacts the other
 /// brokers.
 pub(crate) struct Rejoin {
+    pub(crate) me: BrokerId,
     pub(crate) rules: Rules,
     pub(crate) peers: PeerClient,
     pub(crate) endpoints: Endpoints,
@@ -37,18 +40,21 @@ pub(crate) struct Rejoin {
 }
 
 impl Rejoin {
-    /// Waits until the other brokers confirm that they hold all records of the volume with the
-    /// election state `hard`.
+    /// Waits until the other brokers confirm that they hold all records of `volume`.
     ///
     /// # Errors
     /// Fails with the reason why the volume must be kept.
-    pub(crate) async fn await_coverage(&self, hard: &Hard) -> anyhow::Result<()> {
-        let from = hard.broker_id;
-        let cluster = hard
-            .cluster_id
-            .context("this broker has not joined a cluster")?;
+    pub(crate) async fn await_coverage(&self, volume: &CorruptVolume) -> anyhow::Result<()> {
+        let from = self.me;
+        let identity = match &volume.hard {
+            Some(hard) => hard
+                .cluster_id
+                .map(VolumeIdentity::Cluster)
+                .context("this broker has not joined a cluster")?,
+            None => VolumeIdentity::Storage(volume.storage_id),
+        };
         let mut known = self.configured.clone();
-        if let Some(image) = &hard.accepted {
+        if let Some(image) = volume.hard.as_ref().and_then(|hard| hard.accepted.as_ref()) {
             anyhow::ensure!(
                 image.voters.keys().any(|id| *id != from),
                 "this broker is the only voter"
@@ -63,7 +69,7 @@ impl Rejoin {
             let requests = known
                 .iter()
                 .filter(|id| **id != from)
-                .map(|&to| self.coverage(CoverageRequest { from, to, cluster }));
+                .map(|&to| self.coverage(CoverageRequest { from, to, identity }));
             let responses = join_all(requests).await.into_iter().flatten().collect();
             match may_replace_volume(&responses, self.rules) {
                 Ok(()) => return Ok(()),

@@ -9,6 +9,9 @@ use pubsub_tests::cluster::Cluster;
 use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::topic::Topic;
 use pubsub_tests::simulation::{self, DiskCommand};
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -131,6 +134,45 @@ async fn a_volume_is_kept_if_the_other_brokers_fail_during_its_last_check() {
     )
     .await;
     [2, 3].into_iter().for_each(|id| cluster.kill9(id));
+
+    await_log(&cluster, "was kept because no majority").await;
+    assert!(!has_old_files(&cluster));
+}
+
+/// Corrupts both copies of a stopped broker's election state.
+fn corrupt_election_state(data: &Path) {
+    for name in ["meta.sqlite", "meta-copy.sqlite"] {
+        let file = File::options().write(true).open(data.join(name)).unwrap();
+        let after_header =
+            vec![0xff; usize::try_from(file.metadata().unwrap().len()).unwrap() - 100];
+        file.write_all_at(&after_header, 100).unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_volume_without_an_intact_election_state_is_replaced() {
+    let cluster = start(3, &[]).await;
+    let (topic, records) = orders(&cluster).await;
+    cluster.sigterm(1).await.unwrap();
+    corrupt_election_state(&cluster.place(1).data);
+    cluster.start_broker(1);
+
+    await_text(&cluster, 1, "/healthz/cluster", r#""status":"ok""#).await;
+    assert!(has_old_files(&cluster));
+    assert_eq!(topic.equal_log(&cluster.ids()).await, records);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_clusters_volume_without_an_election_state_is_kept() {
+    let (cluster, other) = tokio::join!(start(3, &[]), start(1, &[]));
+    cluster.sigterm(1).await.unwrap();
+    other.sigterm(1).await.unwrap();
+
+    let data = cluster.place(1).data;
+    std::fs::remove_dir_all(&data).unwrap();
+    std::fs::rename(other.place(1).data, &data).unwrap();
+    corrupt_election_state(&data);
+    cluster.start_broker(1);
 
     await_log(&cluster, "was kept because no majority").await;
     assert!(!has_old_files(&cluster));
