@@ -304,6 +304,57 @@ async fn an_id_stays_in_doubt_while_its_restored_partition_is_unavailable() {
     assert_eq!(gap.unwrap().data["reason"], "truncated");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_serves_no_record_before_the_gap_that_a_dead_leader_delays() {
+    let _alone = alone().await;
+    let cluster = Arc::new(Cluster::ready(Settings::default()).await);
+    let settings = "rf=2&min_isr=1&owner_id=1&wait=ready";
+    let topic = Topic::create(&cluster, 1, "doubt", settings).await;
+    let replicas = ids_of(&topic.replicas(1).await.unwrap()["isr"]);
+    let outsider = (1..=3).find(|id| !replicas.contains(id)).unwrap();
+    let url = topic.url(outsider, "stream?format=compact");
+
+    restart_with(&cluster, Cluster::copy_volume).await;
+    topic.publish(outsider, "lost").await;
+    let mut stream = EventStream::open(&url, "").await.unwrap();
+    let lost = stream.next_of("record", scaled(TIMEOUT)).await.unwrap().id;
+    restart_with(&cluster, Cluster::roll_volume_back).await;
+    topic.wait_isr(outsider, &replicas).await;
+    for value in ["missed", "next", "last"] {
+        topic.publish(outsider, value).await;
+    }
+
+    cluster.kill9(topic.leader().await);
+    let mut resumed = EventStream::open(&url, &lost).await.unwrap();
+    expect_gap(&mut resumed, "truncated").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_that_waits_to_verify_its_id_ends_when_its_topic_is_deleted() {
+    let _alone = alone().await;
+    let cluster = Arc::new(Cluster::ready(Settings::default()).await);
+    let topic = Topic::create(&cluster, 1, "doubt", "rf=1&owner_id=1&wait=ready").await;
+    let url = topic.url(2, "stream?format=compact");
+    topic.publish(2, "kept").await;
+    let mut stream = EventStream::open(&url, "").await.unwrap();
+    let id = stream.next_of("record", scaled(TIMEOUT)).await.unwrap().id;
+    restart_with(&cluster, |_, _| Ok(())).await;
+
+    cluster.kill9(1);
+    let mut waiting = EventStream::open(&url, &id).await.unwrap();
+    waiting.next_of("control", scaled(TIMEOUT)).await.unwrap();
+    let delete = format!("{}/admin/topics/{}", cluster.url(2), topic.name);
+    eventually("the topic is deleted", TIMEOUT, async || {
+        let response = Http::new().delete(&delete).await?;
+        ensure!([200, 404].contains(&response.status), "{response}");
+        Ok(())
+    })
+    .await;
+
+    let error = waiting.next_of("error", scaled(TIMEOUT)).await.unwrap();
+    assert_eq!(error.data["code"], "TOPIC_NOT_FOUND");
+}
+
 /// Changes all volumes while all brokers are stopped.
 async fn restart_with(cluster: &Cluster, change: fn(&Cluster, u32) -> anyhow::Result<()>) {
     let ids = cluster.ids();

@@ -149,6 +149,9 @@ impl Follower {
         if self.lanes.iter().any(|it| !it.stream.unplaced().is_empty()) {
             until = until.min(Instant::now() + RETRY_PAUSE);
         }
+        if let Some(doubt) = &self.doubt {
+            until = until.min(doubt.verify_at);
+        }
         until
     }
 
@@ -174,6 +177,9 @@ impl Follower {
         };
 
         let mut cursors = self.cursors();
+        if let Some(doubt) = &self.doubt {
+            cursors.retain(|cursor| !doubt.holds_back(cursor.at.partition));
+        }
         if cursors.is_empty() {
             self.session().pause(until).await;
             return Ok(Filled::default());

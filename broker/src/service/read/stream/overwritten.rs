@@ -34,7 +34,15 @@ pub(super) struct Doubt {
     pub(super) written_ms: i64,
     /// The id's next offset in each partition that is left to verify.
     unverified: BTreeMap<u32, Offset>,
-    verify_at: Instant,
+    pub(super) verify_at: Instant,
+}
+
+impl Doubt {
+    /// Returns whether the stream must not read a partition yet, because a gap may have to come
+    /// first. A replica that cannot verify the id may still serve records.
+    pub(super) fn holds_back(&self, partition: u32) -> bool {
+        self.unverified.contains_key(&partition)
+    }
 }
 
 impl KnownLosses {
@@ -91,8 +99,11 @@ impl Follower {
 
         for (partition, next) in doubt.unverified.clone() {
             let found = inspect_log(&self.service, &topic, (partition, next), doubt.written_ms);
-            let Ok((log_end, may_be_overwritten)) = found.await else {
-                continue;
+            let (log_end, may_be_overwritten) = match found.await {
+                Ok(found) => found,
+                Err(error) if error.is_transient() => continue,
+                // Waiting would hide the error, or the records after a corrupt batch, for good.
+                Err(_) => (next, true),
             };
             doubt.unverified.remove(&partition);
 
