@@ -3,6 +3,7 @@
 //! Redriven dead letters stay marked when their queue's topic is deleted. If that topic is then
 //! restored from an earlier backup, it lacks their copies, and no redrive publishes them again.
 
+use crate::backup::is_unsupported;
 use crate::signals::say;
 use pubsub_client::backup::Backup;
 use pubsub_client::transport::CallError;
@@ -10,7 +11,7 @@ use pubsub_core::ids::{GroupId, TopicName};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The restore continues without the warnings if a coordinator does not respond in this time.
+/// The restore continues without the check if a coordinator does not respond in this time.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Warns of each queue that has redriven dead letters to a predecessor of one of `new_topics`. Must
@@ -19,9 +20,12 @@ pub(super) async fn warn_of_earlier(backup: &Backup, new_topics: &BTreeSet<&str>
     if new_topics.is_empty() {
         return;
     }
-    // Brokers before 0.3.0 have neither this export nor redrives.
-    let Ok(Ok(queues)) = tokio::time::timeout(TIMEOUT, redriven_queues(backup)).await else {
-        return;
+    let queues = match tokio::time::timeout(TIMEOUT, redriven_queues(backup)).await {
+        Ok(Ok(queues)) => queues,
+        // Brokers before 0.3.0 have neither this export nor redrives.
+        Ok(Err(error)) if is_unsupported(&error) => return,
+        Ok(Err(error)) => return warn_unchecked(&error.to_string()),
+        Err(_) => return warn_unchecked("a coordinator did not respond in time"),
     };
 
     for (group, topic) in queues {
@@ -34,6 +38,12 @@ pub(super) async fn warn_of_earlier(backup: &Backup, new_topics: &BTreeSet<&str>
             ));
         }
     }
+}
+
+fn warn_unchecked(reason: &str) {
+    say(&format!(
+        "[WARN] can't check whether jobs were redriven after the backup, which would not be restored: {reason}"
+    ));
 }
 
 /// Returns the group and topic of each queue that has redriven dead letters.
