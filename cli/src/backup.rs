@@ -22,6 +22,7 @@ mod s3;
 mod salvage;
 mod spool;
 mod state;
+mod transactions;
 mod upload;
 
 pub(crate) use bucket::Bucket;
@@ -108,7 +109,7 @@ pub(crate) struct BackupArgs {
     /// Report the success to the brokers, which export its time as a metric. Only an administrator can do this
     #[arg(long)]
     report: bool,
-    /// How long to wait for an unavailable broker or partition. Without that partition, the backup is incomplete
+    /// How long to wait for an open transaction, or an unavailable broker or partition. Without that partition, the backup is incomplete
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = s3::duration)]
     wait_for: Duration,
     /// Show no progress
@@ -223,7 +224,7 @@ async fn to_bucket(
     manifest.version = chunked(manifest.version);
     let upload = Upload::start(bucket, &manifest, args.full).await?;
     let saved = tokio::select! {
-        saved = save(outage, Destination::Bucket(&upload), &mut manifest, args.quiet) => saved,
+        saved = save(outage, Destination::Bucket(&upload), &mut manifest, args) => saved,
         failure = upload.keep_checkpointing() => Err(failure),
     };
     if let Err(failure) = saved {
@@ -278,13 +279,7 @@ async fn to_directory(outage: &Outage<'_>, args: &BackupArgs) -> Result<Manifest
         Some(begun) => go_on(client, args, begun).await?,
         None => begin(outage, args).await?,
     };
-    let saved = save(
-        outage,
-        Destination::Directory(dir),
-        &mut manifest,
-        args.quiet,
-    )
-    .await;
+    let saved = save(outage, Destination::Directory(dir), &mut manifest, args).await;
     saved.map_err(|failure| {
         failure.hint(format!(
             "`pubsub backup {}` resumes the backup",
@@ -318,7 +313,7 @@ async fn replace(
 
     let mut manifest = plan(outage, &earlier.selected).await?;
     let to = Destination::Directory(&retry);
-    save(outage, to, &mut manifest, args.quiet).await?;
+    save(outage, to, &mut manifest, args).await?;
     let summary = "the new backup was discarded, because it is incomplete too";
     if let Err(failure) = Missing::check(&Missing::unsaved(&manifest), summary) {
         remove_retry()?;
@@ -342,18 +337,17 @@ async fn save(
     outage: &Outage<'_>,
     to: Destination<'_>,
     manifest: &mut Manifest,
-    quiet: bool,
+    args: &BackupArgs,
 ) -> Result<(), Failure> {
     let client = outage.client;
-    warn_of_transactions(client, manifest).await;
     let mut pending = if manifest.version != FORMAT_PLAIN && !manifest.state_saved {
-        state::save(outage, to, manifest).await?
+        state::save(outage, to, manifest, args.wait_for).await?
     } else {
         delayed::reload(to, manifest).await?
     };
 
     let bar = progress(
-        quiet,
+        args.quiet,
         None,
         "{spinner} {pos} records saved, {per_sec}, {elapsed}",
     );
@@ -560,34 +554,6 @@ async fn leave_out_replaced(
     });
     manifest.drop_lost_positions();
     Ok(())
-}
-
-/// Warns about topics that have an open transaction. While a transaction is open, the backup omits
-/// the later records in its partitions, even if they were acknowledged.
-async fn warn_of_transactions(client: &Client, manifest: &Manifest) {
-    // Ignore a failed request. Brokers of version 0.2.0 do not have this API, and do not support
-    // transactions either.
-    let Ok(all) = client.admin().transactions(None).await else {
-        return;
-    };
-    let open = all
-        .transactions
-        .iter()
-        .flat_map(|it| &it.topics)
-        .map(|it| &it.topic);
-    let open: std::collections::BTreeSet<_> =
-        open.chain(all.hanging.iter().map(|it| &it.topic)).collect();
-    for topic in manifest
-        .topics
-        .iter()
-        .filter(|topic| open.contains(&topic.name))
-    {
-        say(&format!(
-            "[WARN] topic {} has an open transaction: while it stays open, the records behind it are not saved, \
-             even dead letters and jobs that count as redriven",
-            topic.name
-        ));
-    }
 }
 
 /// Prints what a backup omits.

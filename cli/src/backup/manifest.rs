@@ -6,6 +6,7 @@ use super::format::{
     FORMAT_PLAIN, FORMAT_STORED, FORMAT_STORED_EXTENDED, FORMAT_STORED_QUEUES,
     QUEUES_FEATURE_LEVEL,
 };
+use super::missing::Missing;
 use crate::exit::Failure;
 use pubsub_core::backup::chunks::Chunk;
 use pubsub_core::control::image::TopicConfig;
@@ -74,23 +75,14 @@ pub(crate) struct Manifest {
     /// What the backup omits, and why.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) omitted: Vec<String>,
-    /// The consumer progress, group settings, delayed and corrupt records that could not be read. An
-    /// unavailable partition is not listed here, but absent from its topic's `logs`.
+    /// The consumer progress, group settings and records that could not be read, as text, so that
+    /// earlier releases also see that the backup is incomplete. An unavailable partition is not
+    /// listed here, but absent from its topic's `logs`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) unavailable: BTreeSet<String>,
     /// Whether the version is extended only because the backup is incomplete.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) basic_content: bool,
-}
-
-/// Returns the topic, partition and offsets of an entry of `unavailable` about corrupt records.
-/// They are listed there, as text, so that earlier releases also see that the backup is incomplete.
-pub(super) fn parse_corrupt(text: &str) -> Option<(&str, u32, Range<Offset>)> {
-    let (topic, rest) = text.strip_prefix("topic ")?.split_once(", partition ")?;
-    let (partition, rest) = rest.split_once(": corrupt records at offsets ")?;
-    let (first, last) = rest.split_once(" to ")?;
-    let offsets = first.parse().ok()?..last.parse::<Offset>().ok()?.checked_add(1)?;
-    Some((topic, partition.parse().ok()?, offsets))
 }
 
 /// A file with one JSON value on each line.
@@ -465,7 +457,8 @@ impl Manifest {
         if !names.is_empty() {
             self.topics.retain(|topic| names.contains(&topic.name));
             self.unavailable.retain(|what| {
-                parse_corrupt(what).is_none_or(|(topic, ..)| names.iter().any(|name| name == topic))
+                let topic = Missing::parse(what).topic;
+                topic.is_none_or(|topic| names.contains(&topic))
             });
             self.grants = None;
             self.tenants = None;

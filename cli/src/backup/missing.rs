@@ -1,6 +1,6 @@
 //! Describes data that a backup should hold, but that was unavailable or has been lost since.
 
-use super::manifest::{Manifest, parse_corrupt};
+use super::manifest::Manifest;
 use crate::exit::Failure;
 use pubsub_core::ids::Offset;
 use serde::Serialize;
@@ -24,33 +24,59 @@ impl Missing {
     pub(crate) fn unsaved(manifest: &Manifest) -> Vec<Self> {
         let mut all = Vec::new();
         for topic in &manifest.topics {
-            all.extend(topic.unsaved().into_iter().map(|partition| Self {
-                topic: Some(topic.name.clone()),
-                partition: Some(partition),
-                offsets: None,
-                what: "all records".to_owned(),
-            }));
+            let whole = |partition| Self::in_partition(&topic.name, partition, "all records");
+            all.extend(topic.unsaved().into_iter().map(whole));
         }
-        for what in &manifest.unavailable {
-            all.push(match parse_corrupt(what) {
-                Some((topic, partition, offsets)) => Self::corrupt(topic, partition, offsets),
-                None => Self {
-                    what: what.clone(),
-                    ..Self::default()
-                },
-            });
-        }
+        all.extend(manifest.unavailable.iter().map(|text| Self::parse(text)));
         all
     }
 
-    /// Describes records that no replica could read. [`parse_corrupt`] reads the displayed text.
-    pub(super) fn corrupt(topic: &str, partition: u32, offsets: Range<Offset>) -> Self {
+    /// Reads an entry of a manifest's `unavailable`, which is the displayed text.
+    pub(super) fn parse(text: &str) -> Self {
+        Self::parse_with_partition(text).unwrap_or_else(|| Self {
+            what: text.to_owned(),
+            ..Self::default()
+        })
+    }
+
+    fn parse_with_partition(text: &str) -> Option<Self> {
+        let (topic, rest) = text.strip_prefix("topic ")?.split_once(", partition ")?;
+        let (partition, rest) = rest.split_once(": ")?;
+        let partition = partition.parse().ok()?;
+        let Some((what, offsets)) = rest.split_once(" at offsets ") else {
+            return Some(Self::in_partition(topic, partition, rest));
+        };
+
+        let (first, last) = offsets.split_once(" to ")?;
+        let offsets = first.parse().ok()?..last.parse::<Offset>().ok()?.checked_add(1)?;
+        Some(Self {
+            offsets: Some(offsets),
+            ..Self::in_partition(topic, partition, what)
+        })
+    }
+
+    fn in_partition(topic: &str, partition: u32, what: &str) -> Self {
         Self {
             topic: Some(topic.to_owned()),
             partition: Some(partition),
-            offsets: Some(offsets),
-            what: "corrupt records".to_owned(),
+            offsets: None,
+            what: what.to_owned(),
         }
+    }
+
+    /// Describes records that no replica could read.
+    pub(super) fn corrupt(topic: &str, partition: u32, offsets: Range<Offset>) -> Self {
+        Self {
+            offsets: Some(offsets),
+            ..Self::in_partition(topic, partition, "corrupt records")
+        }
+    }
+
+    /// Describes the dead letters and redriven jobs that a transaction may hide.
+    pub(super) fn hidden_jobs(topic: &str, partition: u32) -> Self {
+        let what =
+            "any jobs behind a transaction that does not end (see `pubsub transaction list`)";
+        Self::in_partition(topic, partition, what)
     }
 
     /// Returns whether this may include some of a topic's consumer offsets.

@@ -11,6 +11,7 @@ use super::outage::Outage;
 use super::partition::Source;
 use super::pending::{FILE, Pending};
 use super::spool::Spool;
+use super::transactions;
 use crate::exit::Failure;
 use pubsub_client::Client;
 use pubsub_client::backup::Backup;
@@ -18,6 +19,7 @@ use pubsub_core::backup::{Progress, cursor_after, split_cursor};
 use pubsub_core::limits::GROUPS_TOPIC;
 use pubsub_core::wire::error::ProblemCode;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// Saves consumer progress and delayed records to files in the backup, and lists those files in the
 /// manifest. Does the same for grants and tenants if the backup includes grants.
@@ -25,6 +27,7 @@ pub(super) async fn save<'a>(
     outage: &Outage<'_>,
     to: Destination<'a>,
     manifest: &mut Manifest,
+    wait_for: Duration,
 ) -> Result<Pending<'a>, Failure> {
     let client = outage.client;
     if manifest.with_grants {
@@ -51,6 +54,8 @@ pub(super) async fn save<'a>(
     if manifest.selected.is_empty() {
         add_new_topics(client, manifest, |_| true).await?;
     }
+    let awaited = transactions::await_open(outage, manifest, &progress, wait_for).await;
+    awaited.map_err(|failure| failure.about("open transactions"))?;
     let pending = collect(outage, manifest, Spool::create(to)?).await;
     let pending = pending.map_err(|failure| failure.about("delayed records"))?;
     pending.write(to, &mut manifest.topics, FILE).await?;

@@ -8,6 +8,7 @@ mod messages;
 mod once;
 mod purge;
 mod records;
+mod transactions;
 
 use anyhow::ensure;
 use pubsub_client::Client;
@@ -220,11 +221,16 @@ impl Queue {
 
     /// Backs up the topic and its dead-letter topic, deletes both and the group, and restores them.
     async fn back_up_and_restore(&self) {
+        self.back_up_with_and_restore("").await;
+    }
+
+    /// Like [`Self::back_up_and_restore`], with more options for the backup.
+    async fn back_up_with_and_restore(&self, options: &str) {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("backup").display().to_string();
         let (group, topic) = (&self.group, &self.topic.name);
-        let backup = format!("backup {path} --topic {topic} --topic {topic}.dead");
-        let (code, output) = self.cli(&backup).await;
+        let backup = format!("backup {path} --topic {topic} --topic {topic}.dead {options}");
+        let (code, output) = self.cli(backup.trim_end()).await;
         assert_eq!(code, 0, "{output}");
 
         for resource in [

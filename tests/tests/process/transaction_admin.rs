@@ -6,7 +6,7 @@ use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::process::binary;
 use pubsub_tests::cluster::topic::Topic;
 use pubsub_tests::cluster::{Cluster, Settings, ids_of};
-use pubsub_tests::http::Http;
+use pubsub_tests::http::{Content, Http};
 use pubsub_tests::kafka::batch::Record;
 use pubsub_tests::kafka::transactions::{Transactor, Version};
 use serde_json::{Value, json};
@@ -172,7 +172,7 @@ async fn an_open_transaction_is_listed_and_measured_and_its_abort_releases_reade
     let backup = tempfile::tempdir().unwrap();
     let (code, saved) = pubsub(
         &cluster.url(1),
-        &["backup", backup.path().to_str().unwrap()],
+        &["backup", backup.path().to_str().unwrap(), "--wait-for=5s"],
     )
     .await;
     assert!(
@@ -259,6 +259,33 @@ async fn an_abort_succeeds_only_if_the_transaction_ends_up_aborted() {
     misspelled.expect_problem(404, "TOPIC_NOT_FOUND");
 }
 
+/// Makes a blocked topic the dead-letter topic of a queue, whose backup must then be incomplete.
+async fn expect_backup_to_lack_jobs(cluster: &Arc<Cluster>, via: u32, blocked: &Topic) {
+    let url = cluster.url(via);
+    let jobs = Topic::create(cluster, via, "jobs", "rf=2&min_isr=1&wait=ready").await;
+    let settings = json!({"topic": jobs.name, "dead_letter_topic": blocked.name});
+    let (group, content) = (
+        format!("{url}/groups/g"),
+        Content::json(settings.to_string()),
+    );
+    let response = Http::new().send("PATCH", &group, content).await;
+    response.unwrap().expect(200);
+
+    let dir = tempfile::tempdir().unwrap();
+    let saved = dir.path().to_str().unwrap();
+    let missing = format!("topic {}, partition 0: any jobs behind", blocked.name);
+    for command in [&["backup", saved, "--wait-for=5s"][..], &["restore", saved]] {
+        let (code, output) = pubsub(&url, command).await;
+        assert!(code == 1 && output.contains(&missing), "{output}");
+    }
+    let (code, output) = pubsub(
+        &url,
+        &["restore", saved, "--dry-run", "--topic", &jobs.name],
+    )
+    .await;
+    assert_eq!(code, 0, "{output}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_whose_marker_an_unclean_election_lost_is_listed_as_hanging_and_can_be_aborted()
  {
@@ -299,6 +326,7 @@ async fn a_transaction_whose_marker_an_unclean_election_lost_is_listed_as_hangin
         json!([topic.name, 0, null])
     );
     await_values(&topic, follower, &[]).await;
+    expect_backup_to_lack_jobs(&cluster, third, &topic).await;
     let (_, listed) = pubsub(&cluster.url(third), &["transaction", "list"]).await;
     let command: Vec<_> = listed
         .split_once("with: pubsub ")
@@ -342,7 +370,7 @@ async fn a_backup_keeps_a_delayed_record_that_was_delivered_behind_an_open_trans
     let dir = tempfile::tempdir().unwrap();
     let saved = dir.path().to_str().unwrap();
     for command in [
-        &["backup", saved][..],
+        &["backup", saved, "--wait-for=5s"][..],
         &["topic", "delete", &topic.name, "--yes"],
         &["restore", saved],
     ] {

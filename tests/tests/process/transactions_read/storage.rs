@@ -232,7 +232,13 @@ async fn a_backup_has_committed_records_and_offsets_only() {
     let saved = dir.path().join("saved");
     pubsub(
         &cluster,
-        &["backup", saved.to_str().unwrap(), "--topic", name],
+        &[
+            "backup",
+            saved.to_str().unwrap(),
+            "--topic",
+            name,
+            "--wait-for=5s",
+        ],
     );
     log.finish(&mut producer, false, 13).await;
     let other = Arc::new(Cluster::ready(settings()).await);
