@@ -344,6 +344,7 @@ impl Run {
         // the transaction's first record, and the test could not read it until the transaction
         // ends.
         self.commit_if_open_in(topic, partition).await?;
+        self.redriven_to.insert(topic);
         let response = self.caller.send(self.via, &operation, &body).await?;
         if is_compacted || is_skipped {
             let skipped = items(&response.json()["skipped"]).len();

@@ -16,6 +16,8 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 pub(super) const PARTITIONS_MAX: usize = 4;
+/// How long a backup runs before the transaction that it waits for is ended.
+const TRANSACTION_ENDS_AFTER: Duration = Duration::from_secs(2);
 const TOPIC_ALREADY_EXISTS: i16 = 36;
 const INVALID_PARTITIONS: i16 = 37;
 pub(super) const POLICY_VIOLATION: i16 = 44;
@@ -486,18 +488,12 @@ impl Run {
         let directory = tempfile::tempdir_in(self.caller.cluster.dir())?;
         let backup = directory.path().join("backup").display().to_string();
         let existing = self.existing_topics();
-        let names = existing.iter().map(|it| self.topics[*it].name.as_str());
-        let queues = self.sqs_queues().into_iter().map(|queue| queue.name());
-        let names = names
-            .chain(queues.collect::<Vec<_>>())
-            .flat_map(|name| ["--topic", name]);
-        self.pubsub(
-            &["backup", &backup, "--report"]
-                .into_iter()
-                .chain(names)
-                .collect::<Vec<_>>(),
-        )
-        .await?;
+        let names = existing.iter().map(|it| self.topics[*it].name.clone());
+        let queues = self.sqs_queues().into_iter().map(|it| it.name().to_owned());
+        let names: Vec<String> = names.chain(queues).collect();
+        let mut arguments = vec!["backup", &backup, "--report"];
+        arguments.extend(names.iter().flat_map(|name| ["--topic", name]));
+        self.back_up(&arguments).await?;
         for topic in &existing {
             self.delete(*topic, Protocol::Http).await?;
         }
@@ -544,6 +540,35 @@ impl Run {
             self.look_up(topic).await?;
         }
         self.read_all().await.context("after the restore")
+    }
+
+    /// Runs a backup. Ends the open transaction meanwhile if the backup would wait for its timeout,
+    /// and in some other cases. The backup must then have the records behind it.
+    async fn back_up(&mut self, arguments: &[&str]) -> Result<()> {
+        let hides_jobs = |topic: &usize| self.transaction.writes_to(*topic);
+        let ends_transaction = self.transaction.is_open()
+            && (self.redriven_to.iter().any(hides_jobs) || self.started.is_multiple_of(2));
+        if !ends_transaction {
+            return self.pubsub(arguments).await.map(drop);
+        }
+
+        // The model does not know whether the backup reads the offsets before they are committed.
+        let ending = if self.transaction.offsets.is_empty() {
+            Ending::Commit
+        } else {
+            Ending::Abort
+        };
+        let (caller, via) = (self.caller.clone(), self.via);
+        let (outcome, ended) = tokio::join!(caller.pubsub(via, arguments), async {
+            tokio::time::sleep(TRANSACTION_ENDS_AFTER).await;
+            self.end_transaction(ending).await
+        });
+        ended?;
+
+        let warnings = self.repeat_after_fault(outcome, arguments).await?;
+        let has_waited = warnings.contains("waiting for an open transaction");
+        self.reach("a backup waits for a transaction", has_waited);
+        Ok(())
     }
 
     fn restored(&mut self, topic: usize) {
@@ -597,7 +622,16 @@ impl Run {
     /// Runs a command. If a fault interrupts it, runs it again, as the manual says. Returns the
     /// warnings of both runs.
     pub(super) async fn pubsub(&self, arguments: &[&str]) -> Result<String> {
-        let failure = match self.caller.pubsub(self.via, arguments).await {
+        let outcome = self.caller.pubsub(self.via, arguments).await;
+        self.repeat_after_fault(outcome, arguments).await
+    }
+
+    async fn repeat_after_fault(
+        &self,
+        outcome: Result<String>,
+        arguments: &[&str],
+    ) -> Result<String> {
+        let failure = match outcome {
             Err(failure) if !self.was_calm => failure,
             outcome => return outcome,
         };
