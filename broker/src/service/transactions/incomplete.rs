@@ -9,7 +9,7 @@ use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::router::Operation;
-use crate::service::transactions::admin::{abort_transaction, list_transactions};
+use crate::service::transactions::admin::abort_transaction;
 use crate::service::transactions::producers::abort_in_partition;
 use crate::service::transactions::{admin, has_transactions};
 use pubsub_core::describe;
@@ -21,6 +21,9 @@ use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::transactions::{HangingTransaction, TransactionDetail, TransactionList};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Replaces a transactional id that the caller may not see.
+const HIDDEN_ID: &str = "(hidden)";
+
 /// An open transaction in one partition: the partition, the producer, and the offset of the
 /// transaction's first record in that partition.
 type Open = (TopicPartition, ProducerEpoch, Offset);
@@ -29,6 +32,9 @@ type Open = (TopicPartition, ProducerEpoch, Offset);
 /// incomplete transaction is still open, or its commit or abort markers are still being
 /// written. A hanging transaction is open in a partition, but no coordinator knows it. If
 /// `topic` is given, lists only the transactions that write to that topic.
+///
+/// Other transactions are listed without their identity if they write to a topic that the caller
+/// may see, because its readers and backups must wait for them.
 ///
 /// # Errors
 /// Returns 401 or 403 if the caller is not authenticated or not authorized, 404 if `topic` does
@@ -44,9 +50,20 @@ pub(crate) async fn incomplete_transactions(
         // that nothing is blocked.
         service.topic(cx, topic).await?;
     }
-    let all = list_transactions(service, cx, true).await?;
+    cx.is_authenticated()?;
+    let mut all = admin::transactions(service, true).await?;
     let image = service.image().await?;
+    all.retain_mut(|(id, it)| {
+        cx.hide_unseen_participants(&mut it.participants, &image);
+        cx.lists_transaction(id.as_str()) || !it.participants.topics.is_empty()
+    });
+
     let mut list = describe::transactions(all, topic, &image);
+    for transaction in &mut list.transactions {
+        if !cx.lists_transaction(&transaction.transactional_id) {
+            hide_identity(transaction);
+        }
+    }
     if !has_transactions(service) {
         return Ok(list);
     }
@@ -72,6 +89,14 @@ pub(crate) async fn incomplete_transactions(
         });
     list.set_hanging(named.collect(), unreachable);
     Ok(list)
+}
+
+fn hide_identity(transaction: &mut TransactionDetail) {
+    HIDDEN_ID.clone_into(&mut transaction.transactional_id);
+    // Kafka's value for a missing producer id.
+    "-1".clone_into(&mut transaction.producer_id);
+    transaction.producer_epoch = 0;
+    transaction.groups.clear();
 }
 
 /// Like [`abort_transaction`], but the result includes topic names.

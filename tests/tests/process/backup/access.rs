@@ -8,6 +8,9 @@ use pubsub_core::access::Subject;
 use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::{Cluster, SECRET, Settings};
 use pubsub_tests::http::{Answer, Content, Http, show};
+use pubsub_tests::kafka::batch::Record;
+use pubsub_tests::kafka::client::Client;
+use pubsub_tests::kafka::transactions::{Transactor, Version};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Output;
@@ -26,6 +29,7 @@ async fn cluster() -> Cluster {
     let environment = vec![("PUBSUB_AUTH".to_owned(), "on".to_owned())];
     let cluster = Cluster::ready(Settings {
         environment,
+        kafka: true,
         ..Settings::default()
     })
     .await;
@@ -439,4 +443,47 @@ async fn no_broker_exports_or_imports_what_the_grants_do_not_allow() {
         ],
         [3, 3]
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_waits_for_a_transaction_whose_id_its_token_may_not_see() {
+    let cluster = cluster().await;
+    let reader = granted(&cluster, "reader", &["read"]).await;
+    let administrator = token(Subject::Administrator);
+    for (topic, timeout_ms) in [("other", 900_000), ("shop", 15_000)] {
+        let create = json!({"name": topic, "rf": 3});
+        call(&cluster, "POST /admin/topics?wait=ready", create).await;
+        let client = Client::new(cluster.place(1).kafka, Some(&administrator));
+        let mut producer = Transactor::new(client, &format!("secret-{topic}"), Version::Two);
+        assert_eq!(producer.start(timeout_ms).await.unwrap(), 0);
+        let produced = producer.produce(topic, 0, &[Record::of("open")]).await;
+        assert_eq!(produced.unwrap().0, 0);
+    }
+    call(&cluster, "POST /topics/shop/publish", json!({"value": 1})).await;
+
+    let listed = send(
+        &cluster,
+        2,
+        &reader,
+        "GET /admin/transactions",
+        &Value::Null,
+    )
+    .await;
+    let listed = listed.expect(200);
+    let only = &listed["transactions"][0];
+    assert_eq!(
+        json!([
+            listed["total"],
+            only["transactional_id"],
+            only["producer_id"],
+            only["topics"]
+        ]),
+        json!([1, "(hidden)", "-1", [{"topic": "shop", "partitions": [0]}]])
+    );
+
+    let dir = TempDir::new().unwrap();
+    let saved = run(&cluster, 2, &reader, ("backup", dir.path()), &[]).await;
+    assert!(saved.status.success(), "{saved:?}");
+    let manifest: Value = serde_json::from_slice(&saved.stdout).unwrap();
+    assert_eq!(manifest["topics"][0]["logs"][0]["records"], 1, "{manifest}");
 }
