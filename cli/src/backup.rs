@@ -109,7 +109,7 @@ pub(crate) struct BackupArgs {
     /// Report the success to the brokers, which export its time as a metric. Only an administrator can do this
     #[arg(long)]
     report: bool,
-    /// How long to wait for an open transaction, or an unavailable broker or partition. Without that partition, the backup is incomplete
+    /// How long to wait for an unavailable broker or partition, without which the backup is incomplete. Also for an open transaction, unless it may hide jobs
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = s3::duration)]
     wait_for: Duration,
     /// Show no progress
@@ -341,7 +341,7 @@ async fn save(
 ) -> Result<(), Failure> {
     let client = outage.client;
     let mut pending = if manifest.version != FORMAT_PLAIN && !manifest.state_saved {
-        state::save(outage, to, manifest, args.wait_for).await?
+        state::save(outage, to, manifest, args).await?
     } else {
         delayed::reload(to, manifest).await?
     };

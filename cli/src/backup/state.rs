@@ -1,6 +1,7 @@
 //! Saves everything other than records and settings: grants, tenants, consumer progress and delayed
 //! records.
 
+use super::BackupArgs;
 use super::delayed::collect;
 use super::destination::Destination;
 use super::format::{
@@ -19,7 +20,6 @@ use pubsub_core::backup::{Progress, cursor_after, split_cursor};
 use pubsub_core::limits::GROUPS_TOPIC;
 use pubsub_core::wire::error::ProblemCode;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 /// Saves consumer progress and delayed records to files in the backup, and lists those files in the
 /// manifest. Does the same for grants and tenants if the backup includes grants.
@@ -27,7 +27,7 @@ pub(super) async fn save<'a>(
     outage: &Outage<'_>,
     to: Destination<'a>,
     manifest: &mut Manifest,
-    wait_for: Duration,
+    args: &BackupArgs,
 ) -> Result<Pending<'a>, Failure> {
     let client = outage.client;
     if manifest.with_grants {
@@ -54,7 +54,7 @@ pub(super) async fn save<'a>(
     if manifest.selected.is_empty() {
         add_new_topics(client, manifest, |_| true).await?;
     }
-    let awaited = transactions::await_open(outage, manifest, &progress, wait_for).await;
+    let awaited = transactions::await_open(outage, manifest, &progress, args).await;
     awaited.map_err(|failure| failure.about("open transactions"))?;
     let pending = collect(outage, manifest, Spool::create(to)?).await;
     let pending = pending.map_err(|failure| failure.about("delayed records"))?;

@@ -4,6 +4,7 @@
 //! may already rely on records behind it: a queue counts a job as finished once its dead letter is
 //! written, and a dead letter as redriven once its copy is. Such a job would be lost in a restore.
 
+use super::BackupArgs;
 use super::manifest::Manifest;
 use super::missing::Missing;
 use super::outage::Outage;
@@ -38,7 +39,9 @@ pub(super) async fn await_open(
     outage: &Outage<'_>,
     manifest: &mut Manifest,
     progress: &BTreeMap<String, Vec<Progress>>,
-    wait_for: Duration,
+    BackupArgs {
+        wait_for, quiet, ..
+    }: &BackupArgs,
 ) -> Result<(), Failure> {
     let began = Instant::now();
     let saved: BTreeSet<_> = manifest.topics.iter().map(|it| it.name.clone()).collect();
@@ -52,11 +55,12 @@ pub(super) async fn await_open(
             manifest.note_unavailable("any records behind open transactions".to_owned());
             return Ok(());
         };
-        let mut blocked = blocked_since(&list, waited, wait_for);
+        let mut blocked = blocked_since(&list, waited, *wait_for);
         blocked.retain(|it| saved.contains(it.topic));
 
+        let is_overtime = waited >= *wait_for;
         let is_awaited =
-            |it: &&Blocked<'_>| waited < wait_for || (it.will_end && with_jobs.contains(it.topic));
+            |it: &&Blocked<'_>| !is_overtime || (it.will_end && with_jobs.contains(it.topic));
         let awaited: BTreeSet<_> = blocked
             .iter()
             .filter(is_awaited)
@@ -68,13 +72,25 @@ pub(super) async fn await_open(
         }
 
         for topic in awaited {
-            if waited >= ANNOUNCE_AFTER && announced.insert(topic.to_owned()) {
-                say(&format!(
-                    "[WARN] waiting for an open transaction in topic {topic}. `pubsub transaction list` shows it"
-                ));
+            let is_worth_saying = is_overtime || (waited >= ANNOUNCE_AFTER && !quiet);
+            if is_worth_saying && announced.insert((topic.to_owned(), is_overtime)) {
+                announce(topic, is_overtime);
             }
         }
         tokio::time::sleep(POLL_PAUSE).await;
+    }
+}
+
+fn announce(topic: &str, is_overtime: bool) {
+    if is_overtime {
+        say(&format!(
+            "[WARN] an open transaction in topic {topic} may hide jobs, so the backup waits beyond --wait-for until \
+             it ends. `pubsub transaction list` shows its timeout"
+        ));
+    } else {
+        say(&format!(
+            "[info] waiting for an open transaction in topic {topic}"
+        ));
     }
 }
 
