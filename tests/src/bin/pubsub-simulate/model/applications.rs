@@ -359,6 +359,8 @@ impl Run {
             return Ok(());
         }
         ensure!(response.status == 200, "{response}");
+        self.finish_redrive(&operation, body, response.json())
+            .await?;
         self.topics[topic].queues[queue].redriven.insert(position);
         // The broker may have written more than one dead letter for the same failed job. Only the
         // first redrive for that job stores a record.
@@ -380,15 +382,34 @@ impl Run {
             );
         }
         let all = &self.topics[topic].queues[queue].redriven;
-        let repeat = self
-            .caller
-            .call(self.via, &operation, &request(all))
-            .await?;
+        let body = request(all);
+        let first = self.caller.call(self.via, &operation, &body).await?;
+        let (redriven, already_redriven) = self.finish_redrive(&operation, body, first).await?;
         ensure!(
-            repeat["redriven"] == 0 && repeat["already_redriven"] == all.len(),
-            "{repeat}"
+            (redriven, already_redriven) == (0, all.len()),
+            "a repeated redrive of {all:?} published {redriven}, and passed {already_redriven}"
         );
         Ok(())
+    }
+
+    /// Continues a redrive from its first response until none has a `next`, as after a fault. Returns
+    /// the sums of `redriven` and of `already_redriven`.
+    pub(super) async fn finish_redrive(
+        &self,
+        operation: &str,
+        mut body: Value,
+        mut response: Value,
+    ) -> Result<(usize, usize)> {
+        let (mut redriven, mut already_redriven) = (0, 0);
+        loop {
+            redriven += number(&response["redriven"])?;
+            already_redriven += number(&response["already_redriven"])?;
+            let Some(next) = response["next"].as_str() else {
+                return Ok((redriven, already_redriven));
+            };
+            body["after"] = json!(next);
+            response = self.caller.call(self.via, operation, &body).await?;
+        }
     }
 
     /// Checks the list of a queue's dead letters, and that its status counts the same ones.

@@ -424,9 +424,9 @@ impl Run {
         self.release_all().await?;
         let name = Queue::Standard.name();
         let operation = format!("POST /groups/{name}/redrive");
-        self.caller
-            .call(self.via, &operation, &json!({"topic": name}))
-            .await?;
+        let body = json!({"topic": name});
+        let first = self.caller.call(self.via, &operation, &body).await?;
+        self.finish_redrive(&operation, body, first).await?;
 
         let all = self.sqs.messages.iter_mut();
         for message in all.filter(|it| it.queue == Queue::Standard && it.id.is_some()) {
