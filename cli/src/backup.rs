@@ -190,7 +190,7 @@ pub(crate) async fn run(args: BackupArgs) -> Result<(), Failure> {
 /// Fails if something was unavailable during a finished backup.
 fn check_complete(manifest: &Manifest, args: &BackupArgs) -> Result<(), Failure> {
     let summary = "the backup is saved, but incomplete";
-    Missing::check(&Missing::unsaved(manifest), summary).map_err(|failure| {
+    Missing::check(&manifest.missing(), summary).map_err(|failure| {
         failure
             .hint("`pubsub cluster status` shows which brokers are missing or hold corrupt data. Back up again when that is fixed")
             .hint(format!(
@@ -315,7 +315,7 @@ async fn replace(
     let to = Destination::Directory(&retry);
     save(outage, to, &mut manifest, args).await?;
     let summary = "the new backup was discarded, because it is incomplete too";
-    if let Err(failure) = Missing::check(&Missing::unsaved(&manifest), summary) {
+    if let Err(failure) = Missing::check(&manifest.missing(), summary) {
         remove_retry()?;
         return Err(
             failure.hint("the earlier one is unchanged. To keep both, use another directory")

@@ -186,7 +186,7 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
         manifest.tenants = None;
     }
     warn_of_omissions(&manifest);
-    let mut missing = Missing::unsaved(&manifest);
+    let mut missing = manifest.missing();
     if !args.allow_partial && !args.dry_run {
         Missing::check(
             &missing,

@@ -122,7 +122,7 @@ impl Summary {
             topics: manifest.topics.len(),
             records: manifest.topics.iter().map(SavedTopic::records).sum(),
             bytes: manifest.chunks().map(|chunk| chunk.bytes).sum(),
-            missing: Missing::unsaved(manifest),
+            missing: manifest.missing(),
         }
     }
 }

@@ -342,6 +342,17 @@ impl Manifest {
         self.unavailable.is_empty() && self.topics.iter().all(SavedTopic::is_complete)
     }
 
+    /// Returns what was unavailable while a finished backup was taken.
+    pub(crate) fn missing(&self) -> Vec<Missing> {
+        let mut all = Vec::new();
+        for topic in &self.topics {
+            let whole = |partition| Missing::in_partition(&topic.name, partition, "all records");
+            all.extend(topic.unsaved().into_iter().map(whole));
+        }
+        all.extend(self.unavailable.iter().map(|text| Missing::parse(text)));
+        all
+    }
+
     /// Switches to a version that release 0.3.0 refuses. It would take the backup for a complete
     /// one, and prune the last backup that really is.
     pub(super) fn mark_incomplete(&mut self) {

@@ -1,6 +1,5 @@
 //! Describes data that a backup should hold, but that was unavailable or has been lost since.
 
-use super::manifest::Manifest;
 use crate::exit::Failure;
 use pubsub_core::ids::Offset;
 use serde::Serialize;
@@ -20,17 +19,6 @@ pub(crate) struct Missing {
 }
 
 impl Missing {
-    /// Returns what was unavailable while a finished backup was taken.
-    pub(crate) fn unsaved(manifest: &Manifest) -> Vec<Self> {
-        let mut all = Vec::new();
-        for topic in &manifest.topics {
-            let whole = |partition| Self::in_partition(&topic.name, partition, "all records");
-            all.extend(topic.unsaved().into_iter().map(whole));
-        }
-        all.extend(manifest.unavailable.iter().map(|text| Self::parse(text)));
-        all
-    }
-
     /// Reads an entry of a manifest's `unavailable`, which is the displayed text.
     pub(super) fn parse(text: &str) -> Self {
         Self::parse_with_partition(text).unwrap_or_else(|| Self {
@@ -55,7 +43,7 @@ impl Missing {
         })
     }
 
-    fn in_partition(topic: &str, partition: u32, what: &str) -> Self {
+    pub(super) fn in_partition(topic: &str, partition: u32, what: &str) -> Self {
         Self {
             topic: Some(topic.to_owned()),
             partition: Some(partition),

@@ -60,12 +60,7 @@ pub(crate) async fn prune(bucket: &Bucket, keep: Duration) -> Result<Pruned, Fai
             .parse()
             .map_or(i64::MAX, jiff::Timestamp::as_millisecond);
         backups.push((started, manifest.series()));
-        missing.push(
-            Missing::unsaved(&manifest)
-                .iter()
-                .map(Missing::to_string)
-                .collect(),
-        );
+        missing.push(manifest.missing().iter().map(Missing::to_string).collect());
         ids.push(id);
     }
     let needed = last_copies(&backups, &missing);

@@ -11,7 +11,6 @@
 use super::bucket::{BACKUPS, Bucket, DATA, Listing, RUNS, Unread, json, new_id};
 use super::format::FORMAT_CHUNKED;
 use super::manifest::{Manifest, checksum};
-use super::missing::Missing;
 use crate::exit::Failure;
 use crate::signals::say;
 use pubsub_core::backup::chunks::{Chunk, Extent, Uploaded};
@@ -55,7 +54,7 @@ impl Checkpoint {
 
     fn of(manifest: &Manifest) -> Self {
         let mut logs = BTreeMap::<_, BTreeMap<_, _>>::new();
-        let missing = Missing::unsaved(manifest);
+        let missing = manifest.missing();
         for (topic, log) in manifest.logs() {
             // Unread chunks would pass a gap on to a backup that does not list it.
             let has_gap = missing.iter().any(|it| {
