@@ -87,9 +87,11 @@ install_javascript() {
     cp -r "$PUBSUB_ROOT/clients/javascript/tests" "$here/tests"
 }
 
-# Runs pytest in a directory.
+# Runs pytest in a directory. A background job ignores SIGINT, and so would the programs that the tests interrupt.
+# A shell cannot undo that, but Python can.
 pytest_in() {
-    (cd "$1" && NODE_PATH=$place/javascript/node_modules "$place/venv/bin/python" -m pytest -q "${@:2}")
+    local main='import pytest, signal; signal.signal(signal.SIGINT, signal.default_int_handler); raise SystemExit(pytest.main())'
+    (cd "$1" && NODE_PATH=$place/javascript/node_modules "$place/venv/bin/python" -c "$main" -q "${@:2}")
 }
 
 # One file after the other: each starts a cluster of its own.

@@ -389,8 +389,11 @@ async def main():
 asyncio.run(main())
 """
     with subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as worker:
-        assert worker.stdout and worker.stdout.readline() == "at hand\n"
-        worker.send_signal(number)
-        printed, _ = worker.communicate(timeout=60)
+        try:
+            assert worker.stdout and worker.stdout.readline() == "at hand\n"
+            worker.send_signal(number)
+            printed, _ = worker.communicate(timeout=60)
+        finally:
+            worker.kill()
     assert (printed, worker.returncode) == ("finished\n", -number)
     assert finished(client, topic) == 1
