@@ -21,7 +21,7 @@ RUN install -D -m 644 /etc/ssl/certs/ca-certificates.crt /image/etc/ssl/certs/ca
 
 FROM scratch
 LABEL org.opencontainers.image.title="pubsub" \
-    org.opencontainers.image.version="0.4.0" \
+    org.opencontainers.image.version="0.6.0" \
     org.opencontainers.image.licenses="Apache-2.0"
 COPY --from=build /image/ /
 # A new Docker volume takes the owner of the directory that it is mounted on.

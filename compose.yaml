@@ -7,7 +7,7 @@
 # PUBSUB_HTTP_PORT and PUBSUB_KAFKA_PORT replace 8081 and 9092. PUBSUB_IMAGE names another image; a missing one is built.
 services:
   pubsub:
-    image: ${PUBSUB_IMAGE:-pubsub:0.4.0}
+    image: ${PUBSUB_IMAGE:-pubsub:0.6.0}
     build: .
     # The name has no registry, so a pull could only fetch someone else's image.
     pull_policy: never

@@ -12,7 +12,7 @@ metadata:
     app.kubernetes.io/managed-by: kubectl
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.6.0
 spec:
   podSelector:
     matchLabels:
@@ -48,7 +48,7 @@ metadata:
     app.kubernetes.io/managed-by: kubectl
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.6.0
 spec:
   podSelector:
     matchLabels:
@@ -76,7 +76,7 @@ metadata:
     app.kubernetes.io/managed-by: kubectl
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.6.0
 spec:
   podSelector:
     matchLabels:
@@ -96,7 +96,7 @@ metadata:
     app.kubernetes.io/managed-by: kubectl
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.6.0
 spec:
   maxUnavailable: 1
   # A broker that does not work must not keep its node from being drained.
@@ -118,7 +118,7 @@ metadata:
     app.kubernetes.io/managed-by: kubectl
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.6.0
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -132,7 +132,7 @@ metadata:
     app.kubernetes.io/managed-by: kubectl
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.6.0
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -146,7 +146,7 @@ metadata:
     app.kubernetes.io/managed-by: kubectl
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.6.0
 ---
 # Tells the operator whether it manages the brokers' StatefulSet. It exists in both modes and is applied before the StatefulSet,
 # so that the operator has stopped writing when Helm or kubectl takes the StatefulSet back.
@@ -161,7 +161,7 @@ metadata:
     app.kubernetes.io/managed-by: kubectl
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.6.0
 data:
   managed: "false"
 ---
@@ -176,7 +176,7 @@ metadata:
     app.kubernetes.io/managed-by: kubectl
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.6.0
 rules:
   # To revoke the tokens of deleted accounts.
   - apiGroups: [""]
@@ -208,7 +208,7 @@ metadata:
     app.kubernetes.io/managed-by: kubectl
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.6.0
 rules:
   # What does not exist yet can't be named, so that making it is one rule and changing it another.
   - apiGroups: [coordination.k8s.io]
@@ -240,7 +240,7 @@ metadata:
     app.kubernetes.io/managed-by: kubectl
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.6.0
 rules:
   - apiGroups: [pubsub.dev]
     resources: [topics]
@@ -270,7 +270,7 @@ metadata:
     app.kubernetes.io/managed-by: kubectl
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.6.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -291,7 +291,7 @@ metadata:
     app.kubernetes.io/managed-by: kubectl
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.6.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -312,7 +312,7 @@ metadata:
     app.kubernetes.io/managed-by: kubectl
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.6.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -334,7 +334,7 @@ metadata:
     app.kubernetes.io/managed-by: kubectl
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.6.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -359,7 +359,7 @@ metadata:
     app.kubernetes.io/managed-by: kubectl
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.6.0
 spec:
   type: ClusterIP
   selector:
@@ -380,7 +380,7 @@ metadata:
     app.kubernetes.io/managed-by: kubectl
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.6.0
 spec:
   selector:
     app.kubernetes.io/name: pubsub
@@ -402,7 +402,7 @@ metadata:
     app.kubernetes.io/managed-by: kubectl
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.6.0
   annotations:
     # Read by later upgrades, which never lower it.
     pubsub.dev/founders: "3"
@@ -446,7 +446,7 @@ spec:
           tolerationSeconds: 10
       containers:
         - name: discovery
-          image: pubsub:0.4.0
+          image: pubsub:0.6.0
           imagePullPolicy: IfNotPresent
           command: [/pubsub-discovery]
           env:
@@ -495,7 +495,7 @@ metadata:
     app.kubernetes.io/managed-by: kubectl
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.6.0
 spec:
   replicas: 1
   selector:
@@ -530,7 +530,7 @@ spec:
           tolerationSeconds: 10
       containers:
         - name: operator
-          image: pubsub:0.4.0
+          image: pubsub:0.6.0
           imagePullPolicy: IfNotPresent
           command: [/pubsub-operator, run]
           env:
@@ -584,7 +584,7 @@ metadata:
     app.kubernetes.io/managed-by: kubectl
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.6.0
 spec:
   serviceName: pubsub-broker
   replicas: 3
@@ -643,7 +643,7 @@ spec:
             weight: 100
       containers:
         - name: broker
-          image: pubsub:0.4.0
+          image: pubsub:0.6.0
           imagePullPolicy: IfNotPresent
           command: [/pubsub-broker]
           env:

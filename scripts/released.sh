@@ -3,8 +3,8 @@
 # An argument names the commit of an earlier release. PUBSUB_RELEASED_PROGRAM names an existing program instead.
 set -euo pipefail
 
-# Version 0.4.0.
-last_release=770951b1086cd328bf750663ff27a5fa3727ce5b
+# Version 0.5.0.
+last_release=a92b83d7c4efd1580b790f12b4255b733aa2ae16
 commit=${1:-$last_release}
 root=$(cd "$(dirname "$0")/.." && pwd)
 cache=${PUBSUB_RELEASED_CACHE:-$HOME/.cache/pubsub/released}

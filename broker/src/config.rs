@@ -192,8 +192,8 @@ pub struct Args {
     /// Reject all unencrypted connections, including those between brokers. Every broker must run a version that supports TLS.
     #[arg(long, env = "PUBSUB_TLS_ONLY")]
     tls_only: bool,
-    /// Raise the cluster to this feature level once all brokers support it, even if no feature has requested it. This ends
-    /// rollbacks to releases without that level.
+    /// Raise the cluster to this feature level once all brokers support it, which ends rollbacks to releases without that
+    /// level. The default is the newest. With a lower one, the cluster goes higher only when a feature needs that.
     #[arg(long, env = "PUBSUB_FEATURE_LEVEL", value_name = "LEVEL", value_parser = clap::value_parser!(u16).range(1..=i64::from(VERSIONS.1)))]
     feature_level: Option<u16>,
     /// Failure domain of this broker, such as an availability zone. If every broker has a zone, each partition's replicas are
@@ -339,7 +339,7 @@ pub struct Config {
     /// Whether unencrypted connections are rejected.
     pub tls_only: bool,
     /// The feature level to request at startup.
-    pub feature_level: Option<u16>,
+    pub feature_level: u16,
     /// The failure domain of the broker, such as an availability zone.
     pub zone: Option<String>,
     /// The machine that the broker runs on.
@@ -536,7 +536,7 @@ impl Args {
             tls_client_ca_file: self.tls_client_ca_file,
             sqs: self.sqs,
             tls_only: self.tls_only,
-            feature_level: self.feature_level,
+            feature_level: self.feature_level.unwrap_or(VERSIONS.1),
             zone: zone(self.zone, self.zone_file)?,
             node: self.node.filter(|node| !node.is_empty()),
             preempt: self.preempt,

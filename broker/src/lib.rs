@@ -559,9 +559,7 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
     let kafka = kafka.with_default_partitions(config.kafka_num_partitions);
     let kafka = kafka.fetching_from_zone(config.kafka_fetch_from_zone);
     let kafka = kafka.with_initial_rebalance_delay(config.kafka_initial_rebalance_delay_ms);
-    if let Some(level) = config.feature_level {
-        broker.reaches_level(level);
-    }
+    broker.reaches_level(config.feature_level);
     let mut tasks =
         shutdown::Tasks::new(shared.fatal.clone(), stopping.clone(), opened.store.clone());
     let (compaction, compaction_requests) = cluster::compaction::channel();

@@ -82,7 +82,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The oldest and newest feature levels that this program can read and write.
-pub const VERSIONS: (u16, u16) = (1, 10);
+pub const VERSIONS: (u16, u16) = (1, 11);
 
 /// Matches an admin request with its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

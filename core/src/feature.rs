@@ -145,6 +145,8 @@ pub enum Feature {
     EarlierExpiry,
     /// Backups and mirrors hold the hashes of redriven failures.
     RedrivenFailures,
+    /// Everything that release 0.6.0 adds, between brokers and on disk.
+    Release0_6,
 }
 
 impl Feature {
@@ -218,6 +220,7 @@ impl Feature {
             | Self::EarlierExpiry
             | Self::RedrivenFailures
             | Self::ReservedSelectors => 10,
+            Self::Release0_6 => 11,
         }
     }
 }

@@ -23,7 +23,7 @@ spec:
           containers:
             - name: publish
               # The image that the brokers run.
-              image: pubsub:0.4.0
+              image: pubsub:0.6.0
               args:
                 - publish
                 - reports

@@ -48,7 +48,7 @@ spec:
             capabilities: {drop: [ALL]}
         - name: worker
           # The image that the brokers run.
-          image: pubsub:0.4.0
+          image: pubsub:0.6.0
           args:
             - work
             - orders

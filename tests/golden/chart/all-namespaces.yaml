@@ -11,8 +11,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   podSelector:
     matchLabels:
@@ -49,8 +49,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   podSelector:
     matchLabels:
@@ -79,8 +79,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   podSelector:
     matchLabels:
@@ -101,8 +101,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   maxUnavailable: 1
   # A broker that does not work must not keep its node from being drained.
@@ -125,8 +125,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 automountServiceAccountToken: false
 ---
 # Source: pubsub/templates/discovery/serviceaccount.yaml
@@ -141,8 +141,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 automountServiceAccountToken: false
 ---
 # Source: pubsub/templates/operator/rbac.yaml
@@ -157,8 +157,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 ---
 # Source: pubsub/templates/broker/managed.yaml
 # Tells the operator whether it manages the brokers' StatefulSet. It exists in both modes and is applied before the StatefulSet,
@@ -174,8 +174,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 data:
   managed: "false"
 ---
@@ -191,8 +191,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 rules:
   - apiGroups: [pubsub.dev]
     resources: [topics]
@@ -227,8 +227,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -250,8 +250,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 rules:
   # To revoke the tokens of deleted accounts.
   - apiGroups: [""]
@@ -284,8 +284,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 rules:
   # What does not exist yet can't be named, so that making it is one rule and changing it another.
   - apiGroups: [coordination.k8s.io]
@@ -318,8 +318,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -341,8 +341,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -365,8 +365,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -392,8 +392,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   type: ClusterIP
   selector:
@@ -415,8 +415,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   selector:
     app.kubernetes.io/name: pubsub
@@ -439,8 +439,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     # Read by later upgrades, which never lower it.
     pubsub.dev/founders: "3"
@@ -484,7 +484,7 @@ spec:
           tolerationSeconds: 10
       containers:
         - name: discovery
-          image: pubsub:0.4.0
+          image: pubsub:0.6.0
           imagePullPolicy: IfNotPresent
           command: [/pubsub-discovery]
           env:
@@ -534,8 +534,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   replicas: 2
   selector:
@@ -570,7 +570,7 @@ spec:
           tolerationSeconds: 10
       containers:
         - name: operator
-          image: pubsub:0.4.0
+          image: pubsub:0.6.0
           imagePullPolicy: IfNotPresent
           command: [/pubsub-operator, run]
           env:
@@ -625,8 +625,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   serviceName: pubsub-broker
   replicas: 3
@@ -685,7 +685,7 @@ spec:
             weight: 100
       containers:
         - name: broker
-          image: pubsub:0.4.0
+          image: pubsub:0.6.0
           imagePullPolicy: IfNotPresent
           command: [/pubsub-broker]
           env:
@@ -796,8 +796,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   # An entry that is taken off the list, or a release that is removed, must not delete records.
   annotations:
     helm.sh/resource-policy: keep
@@ -821,8 +821,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   # An entry that is taken off the list, or a release that is removed, must not delete records.
   annotations:
     helm.sh/resource-policy: keep
@@ -843,8 +843,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-weight: "1"
@@ -867,8 +867,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
@@ -899,7 +899,7 @@ spec:
       tolerationSeconds: 10
   containers:
     - name: topic
-      image: pubsub:0.4.0
+      image: pubsub:0.6.0
       imagePullPolicy: IfNotPresent
       command: [/pubsub]
       args:
@@ -932,8 +932,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
@@ -964,7 +964,7 @@ spec:
       tolerationSeconds: 10
   containers:
     - name: publish
-      image: pubsub:0.4.0
+      image: pubsub:0.6.0
       imagePullPolicy: IfNotPresent
       command: [/pubsub]
       args:
@@ -1003,8 +1003,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
@@ -1035,7 +1035,7 @@ spec:
       tolerationSeconds: 10
   containers:
     - name: consume
-      image: pubsub:0.4.0
+      image: pubsub:0.6.0
       imagePullPolicy: IfNotPresent
       command: [/pubsub]
       args:
@@ -1072,8 +1072,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
@@ -1104,7 +1104,7 @@ spec:
       tolerationSeconds: 10
   containers:
     - name: check
-      image: pubsub:0.4.0
+      image: pubsub:0.6.0
       imagePullPolicy: IfNotPresent
       command: [/pubsub]
       args:
@@ -1136,8 +1136,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-weight: "1"

@@ -11,8 +11,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   podSelector:
     matchLabels:
@@ -49,8 +49,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   podSelector:
     matchLabels:
@@ -79,8 +79,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   podSelector:
     matchLabels:
@@ -101,8 +101,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   maxUnavailable: 1
   # A broker that does not work must not keep its node from being drained.
@@ -125,8 +125,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 automountServiceAccountToken: false
 ---
 # Source: pubsub/templates/discovery/serviceaccount.yaml
@@ -141,8 +141,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 automountServiceAccountToken: false
 ---
 # Source: pubsub/templates/operator/rbac.yaml
@@ -157,8 +157,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 ---
 # Source: pubsub/templates/broker/managed.yaml
 # Tells the operator whether it manages the brokers' StatefulSet. It exists in both modes and is applied before the StatefulSet,
@@ -174,8 +174,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 data:
   managed: "false"
 ---
@@ -191,8 +191,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 rules:
   # To revoke the tokens of deleted accounts.
   - apiGroups: [""]
@@ -225,8 +225,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 rules:
   # What does not exist yet can't be named, so that making it is one rule and changing it another.
   - apiGroups: [coordination.k8s.io]
@@ -259,8 +259,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 rules:
   - apiGroups: [pubsub.dev]
     resources: [topics]
@@ -291,8 +291,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -314,8 +314,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -337,8 +337,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -361,8 +361,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -388,8 +388,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   type: ClusterIP
   selector:
@@ -411,8 +411,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   selector:
     app.kubernetes.io/name: pubsub
@@ -435,8 +435,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     # Read by later upgrades, which never lower it.
     pubsub.dev/founders: "3"
@@ -480,7 +480,7 @@ spec:
           tolerationSeconds: 10
       containers:
         - name: discovery
-          image: pubsub:0.4.0
+          image: pubsub:0.6.0
           imagePullPolicy: IfNotPresent
           command: [/pubsub-discovery]
           env:
@@ -530,8 +530,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   replicas: 1
   selector:
@@ -566,7 +566,7 @@ spec:
           tolerationSeconds: 10
       containers:
         - name: operator
-          image: pubsub:0.4.0
+          image: pubsub:0.6.0
           imagePullPolicy: IfNotPresent
           command: [/pubsub-operator, run]
           env:
@@ -621,8 +621,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   serviceName: pubsub-broker
   replicas: 3
@@ -681,7 +681,7 @@ spec:
             weight: 100
       containers:
         - name: broker
-          image: pubsub:0.4.0
+          image: pubsub:0.6.0
           imagePullPolicy: IfNotPresent
           command: [/pubsub-broker]
           env:
@@ -792,8 +792,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-weight: "1"
@@ -816,8 +816,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
@@ -848,7 +848,7 @@ spec:
       tolerationSeconds: 10
   containers:
     - name: topic
-      image: pubsub:0.4.0
+      image: pubsub:0.6.0
       imagePullPolicy: IfNotPresent
       command: [/pubsub]
       args:
@@ -881,8 +881,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
@@ -913,7 +913,7 @@ spec:
       tolerationSeconds: 10
   containers:
     - name: publish
-      image: pubsub:0.4.0
+      image: pubsub:0.6.0
       imagePullPolicy: IfNotPresent
       command: [/pubsub]
       args:
@@ -952,8 +952,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
@@ -984,7 +984,7 @@ spec:
       tolerationSeconds: 10
   containers:
     - name: consume
-      image: pubsub:0.4.0
+      image: pubsub:0.6.0
       imagePullPolicy: IfNotPresent
       command: [/pubsub]
       args:
@@ -1021,8 +1021,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
@@ -1053,7 +1053,7 @@ spec:
       tolerationSeconds: 10
   containers:
     - name: check
-      image: pubsub:0.4.0
+      image: pubsub:0.6.0
       imagePullPolicy: IfNotPresent
       command: [/pubsub]
       args:
@@ -1085,8 +1085,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-weight: "1"

@@ -11,8 +11,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
 spec:
   podSelector:
@@ -75,8 +75,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
 spec:
   podSelector:
@@ -111,8 +111,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
 spec:
   podSelector:
@@ -140,8 +140,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
   annotations:
     example.com/role: broker
@@ -159,8 +159,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
 automountServiceAccountToken: false
 ---
@@ -176,8 +176,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
 ---
 # Source: pubsub/templates/broker/managed.yaml
@@ -194,8 +194,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
 data:
   managed: "false"
@@ -212,9 +212,9 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.6.0
     grafana_dashboard: "1"
-    helm.sh/chart: pubsub-0.4.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
 data:
   pubsub.json: |
@@ -1333,8 +1333,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
 rules:
   - apiGroups: [pubsub.dev]
@@ -1370,8 +1370,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -1394,8 +1394,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
 rules:
   # To revoke the tokens of deleted accounts.
@@ -1431,8 +1431,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
 rules:
   # What does not exist yet can't be named, so that making it is one rule and changing it another.
@@ -1466,8 +1466,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -1490,8 +1490,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -1515,8 +1515,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
   annotations:
     example.com/internal: "true"
@@ -1546,8 +1546,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
 spec:
   clusterIP: None
@@ -1575,8 +1575,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
   annotations:
     example.com/internal: "true"
@@ -1604,8 +1604,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
 spec:
   selector:
@@ -1630,8 +1630,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
 spec:
   clusterIP: None
@@ -1654,8 +1654,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
   annotations:
     # Read by later upgrades, which never lower it.
@@ -1752,8 +1752,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
 spec:
   replicas: 1
@@ -1841,8 +1841,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
 spec:
   serviceName: events-broker
@@ -2052,8 +2052,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
   annotations:
     example.com/buffering: "off"
@@ -2092,8 +2092,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
 spec:
   secretName: events-tls
@@ -2125,8 +2125,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     release: prometheus
     team: streaming
 spec:
@@ -2408,8 +2408,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     release: prometheus
     team: streaming
 spec:
@@ -2437,8 +2437,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     release: prometheus
     team: streaming
 spec:
@@ -2466,8 +2466,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     release: prometheus
     team: streaming
 spec:
@@ -2495,8 +2495,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
 spec:
   failurePolicy: Fail
@@ -2526,8 +2526,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
 spec:
   policyName: pubsub-events-operator
@@ -2545,8 +2545,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
   annotations:
     helm.sh/hook: test
@@ -2570,8 +2570,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
   annotations:
     helm.sh/hook: test
@@ -2637,8 +2637,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
   annotations:
     helm.sh/hook: test
@@ -2710,8 +2710,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
   annotations:
     helm.sh/hook: test
@@ -2781,8 +2781,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
     team: streaming
   annotations:
     helm.sh/hook: test

@@ -11,8 +11,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   podSelector:
     matchLabels:
@@ -49,8 +49,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   podSelector:
     matchLabels:
@@ -79,8 +79,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   podSelector:
     matchLabels:
@@ -101,8 +101,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   maxUnavailable: 1
   # A broker that does not work must not keep its node from being drained.
@@ -125,8 +125,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 automountServiceAccountToken: false
 ---
 # Source: pubsub/templates/discovery/serviceaccount.yaml
@@ -141,8 +141,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 automountServiceAccountToken: false
 ---
 # Source: pubsub/templates/operator/rbac.yaml
@@ -157,8 +157,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 ---
 # Source: pubsub/templates/broker/managed.yaml
 # Tells the operator whether it manages the brokers' StatefulSet. It exists in both modes and is applied before the StatefulSet,
@@ -174,8 +174,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 data:
   managed: "false"
   keySecret: "keys"
@@ -192,8 +192,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 rules:
   # To revoke the tokens of deleted accounts.
   - apiGroups: [""]
@@ -235,8 +235,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 rules:
   # What does not exist yet can't be named, so that making it is one rule and changing it another.
   - apiGroups: [coordination.k8s.io]
@@ -269,8 +269,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 rules:
   - apiGroups: [pubsub.dev]
     resources: [topics]
@@ -301,8 +301,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -324,8 +324,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -347,8 +347,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -371,8 +371,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -398,8 +398,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   type: ClusterIP
   selector:
@@ -421,8 +421,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   selector:
     app.kubernetes.io/name: pubsub
@@ -445,8 +445,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     # Read by later upgrades, which never lower it.
     pubsub.dev/founders: "3"
@@ -543,8 +543,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   replicas: 1
   selector:
@@ -637,8 +637,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   serviceName: pubsub-broker
   replicas: 3
@@ -817,8 +817,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-weight: "1"
@@ -841,8 +841,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
@@ -909,8 +909,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
@@ -983,8 +983,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
@@ -1055,8 +1055,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
@@ -1122,8 +1122,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-weight: "1"

@@ -11,8 +11,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   maxUnavailable: 1
   # A broker that does not work must not keep its node from being drained.
@@ -35,8 +35,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 automountServiceAccountToken: false
 ---
 # Source: pubsub/templates/discovery/serviceaccount.yaml
@@ -51,8 +51,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 automountServiceAccountToken: false
 ---
 # Source: pubsub/templates/broker/services.yaml
@@ -68,8 +68,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -95,8 +95,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   type: ClusterIP
   selector:
@@ -118,8 +118,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   selector:
     app.kubernetes.io/name: pubsub
@@ -142,8 +142,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     # Read by later upgrades, which never lower it.
     pubsub.dev/founders: "1"
@@ -187,7 +187,7 @@ spec:
           tolerationSeconds: 10
       containers:
         - name: discovery
-          image: pubsub:0.4.0
+          image: pubsub:0.6.0
           imagePullPolicy: IfNotPresent
           command: [/pubsub-discovery]
           env:
@@ -237,8 +237,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
 spec:
   serviceName: pubsub-broker
   replicas: 1
@@ -297,7 +297,7 @@ spec:
             weight: 100
       containers:
         - name: broker
-          image: pubsub:0.4.0
+          image: pubsub:0.6.0
           imagePullPolicy: IfNotPresent
           command: [/pubsub-broker]
           env:
@@ -403,8 +403,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-weight: "1"
@@ -427,8 +427,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
@@ -459,7 +459,7 @@ spec:
       tolerationSeconds: 10
   containers:
     - name: topic
-      image: pubsub:0.4.0
+      image: pubsub:0.6.0
       imagePullPolicy: IfNotPresent
       command: [/pubsub]
       args:
@@ -492,8 +492,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
@@ -524,7 +524,7 @@ spec:
       tolerationSeconds: 10
   containers:
     - name: publish
-      image: pubsub:0.4.0
+      image: pubsub:0.6.0
       imagePullPolicy: IfNotPresent
       command: [/pubsub]
       args:
@@ -563,8 +563,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
@@ -595,7 +595,7 @@ spec:
       tolerationSeconds: 10
   containers:
     - name: consume
-      image: pubsub:0.4.0
+      image: pubsub:0.6.0
       imagePullPolicy: IfNotPresent
       command: [/pubsub]
       args:
@@ -632,8 +632,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/part-of: pubsub
-    app.kubernetes.io/version: 0.4.0
-    helm.sh/chart: pubsub-0.4.0
+    app.kubernetes.io/version: 0.6.0
+    helm.sh/chart: pubsub-0.6.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
@@ -664,7 +664,7 @@ spec:
       tolerationSeconds: 10
   containers:
     - name: check
-      image: pubsub:0.4.0
+      image: pubsub:0.6.0
       imagePullPolicy: IfNotPresent
       command: [/pubsub]
       args:

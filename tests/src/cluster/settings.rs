@@ -68,4 +68,11 @@ impl Settings {
             ..Self::default()
         }
     }
+
+    /// Keeps the cluster at the first feature level until a feature needs a higher one.
+    pub fn at_first_level(mut self) -> Self {
+        let level = ("PUBSUB_FEATURE_LEVEL".to_owned(), "1".to_owned());
+        self.environment.push(level);
+        self
+    }
 }

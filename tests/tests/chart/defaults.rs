@@ -75,7 +75,7 @@ fn the_cluster_can_assign_user_ids_without_a_null() {
 
 #[test]
 fn every_feature_can_be_enabled_with_the_values_of_an_older_chart() {
-    for version in ["0.1.0", "0.2.0", "0.3.0", "0.4.0"] {
+    for version in ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"] {
         let old =
             fs::read_to_string(root().join(format!("tests/tests/chart/defaults-{version}.yaml")));
         let old = old.unwrap();

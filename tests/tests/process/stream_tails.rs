@@ -345,7 +345,7 @@ async fn an_end_user_has_a_limit_on_streams_that_leaves_others_alone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn below_the_feature_level_only_a_stream_that_stores_its_selector_is_refused() {
     let _alone = alone().await;
-    let cluster = Cluster::ready(Settings::default()).await;
+    let cluster = Cluster::ready(Settings::default().at_first_level()).await;
     // The feature level cannot rise while a voter is down.
     cluster.kill9(3);
     cluster.controller_among(&[1, 2]).await;

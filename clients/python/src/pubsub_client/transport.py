@@ -39,7 +39,7 @@ from .retry import Backoff, RetryPolicy
 from .selection import FILTERS
 from .steps import Answer, Lost, Pause, Steps, Try, send
 
-VERSION = "0.4.0"
+VERSION = "0.6.0"
 _LOG = logging.getLogger("pubsub_client")
 #: After so many seconds without success the caller is told why it waits. Elections take less.
 _SILENCE_MAX = 5.0

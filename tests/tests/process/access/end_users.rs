@@ -228,7 +228,7 @@ async fn a_token_hides_the_hash_of_its_issuer_and_ends_with_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn below_the_feature_level_a_token_has_the_released_form_which_stays_valid() {
     let _alone = alone().await;
-    let cluster = Cluster::ready(settings()).await;
+    let cluster = Cluster::ready(settings().at_first_level()).await;
     inbox(&cluster, "inbox.static").await;
     let hash = grant_static(&cluster, "pst_backend").await;
     let next_token =

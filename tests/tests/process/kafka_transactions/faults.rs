@@ -168,7 +168,7 @@ async fn the_outside_port_serves_transactions_of_every_coordinator_and_leader() 
 #[tokio::test(flavor = "multi_thread")]
 async fn below_the_feature_level_requests_are_retriable_and_no_batch_overtakes_a_refused_one() {
     let _alone = alone().await;
-    let cluster = Arc::new(Cluster::ready(Settings::default()).await);
+    let cluster = Arc::new(Cluster::ready(Settings::default().at_first_level()).await);
     let name = Topic::create(&cluster, 1, "early", "rf=1&owner_id=1&wait=ready")
         .await
         .name;

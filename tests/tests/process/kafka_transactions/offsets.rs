@@ -216,7 +216,7 @@ async fn a_negative_offset_is_fetched_as_it_was_committed_and_is_not_exported() 
 #[tokio::test(flavor = "multi_thread")]
 async fn below_the_feature_level_a_negative_offset_becomes_the_log_start() {
     let _alone = alone().await;
-    let cluster = Arc::new(Cluster::ready(settings()).await);
+    let cluster = Arc::new(Cluster::ready(settings().at_first_level()).await);
     let name = Topic::create(&cluster, 1, "purged", "rf=1&owner_id=1&wait=ready")
         .await
         .name;

@@ -127,7 +127,7 @@ async fn in_a_log_that_forgot_producers_nothing_overtakes_a_first_batch_that_was
 
 #[tokio::test(flavor = "multi_thread")]
 async fn below_its_feature_level_a_large_batch_is_refused_and_nothing_is_lost_on_either_port() {
-    let cluster = Arc::new(Cluster::ready(Settings::default()).await);
+    let cluster = Arc::new(Cluster::ready(Settings::default().at_first_level()).await);
     // Kill broker 3 to keep the cluster at a feature level that does not support large Kafka
     // batches. The level cannot rise while a voter is down.
     cluster.kill9(3);
