@@ -136,8 +136,9 @@ export class Consumer {
    */
   async poll() {
     const startTime = Date.now();
-    this.#buffer.finish();
     try {
+      // Closing may have cut the work on the last batch short.
+      if (!this.#abort.signal.aborted) this.#buffer.finish();
       await this.#member.ready();
       if (this.#buffer.waiting === 0) await this.#commitAndFetch();
     } catch (error) {

@@ -1,4 +1,4 @@
-"""Closing a consumer or a stream because of an exception commits nothing unfinished. Against real brokers."""
+"""Closing a consumer or a stream commits nothing unfinished. Against real brokers."""
 
 from __future__ import annotations
 
@@ -94,13 +94,13 @@ consumer.poll()[3].value["amount"]
     assert_the_failed_record_comes_next(client, topic, "poll")
 
 
-def test_a_normal_close_commits_even_inside_an_except_block(client: Client, topic: str) -> None:
-    try:
-        raise ConnectionError("unrelated")
-    except ConnectionError:
-        with closing(client.consumer(topic, group=topic)) as consumer:
-            assert len(consumer.poll()) == 100
-    assert next_offset(client, topic) == 100
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("suffix", ["", "*"], ids=["topic", "selector"])
+def test_close_after_a_caught_error_commits_only_finished_records(client: Client, topic: str, kind: str, suffix: str) -> None:
+    read = client.stream if kind == "stream" else client.consumer
+    with read(topic + suffix, group=topic) as reader, pytest.raises(KeyError):
+        fail_at_the_fourth(reader, kind)
+    assert_the_failed_record_comes_next(client, topic, kind)
 
 
 def test_a_stream_commits_what_was_processed_not_what_was_sent(client: Client, topic: str) -> None:
@@ -116,7 +116,7 @@ def test_a_stream_commits_what_was_processed_not_what_was_sent(client: Client, t
 
     assert eventually("something is committed", committed) <= processed[0]
     stream.close()
-    assert next_offset(client, topic) == processed[0] + 1
+    assert next_offset(client, topic) == processed[0]
 
 
 async def leave_a_generator(urls: list[str], topic: str, kind: str, close: bool) -> None:

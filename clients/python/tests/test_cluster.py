@@ -318,7 +318,7 @@ def test_a_consumer_that_takes_longer_for_a_batch_than_its_session_stays_a_membe
             if record.value == 13:
                 break
     assert handled == list(range(14))
-    assert client.admin.group(f"g-{topic}")["partitions"][0]["committed"] == 13
+    assert client.admin.group(f"g-{topic}")["partitions"][0]["committed"] == 12
 
 
 def test_a_consumer_begins_where_it_is_told(client: Client, topic: str) -> None:
@@ -439,6 +439,7 @@ def test_topics_and_groups_are_managed(client: Client) -> None:
     group = f"g-{uuid.uuid4()}"
     with client.consumer(topic, group=group, consumer="c") as consumer:
         consumer.poll()
+        consumer.commit()
         assert admin.group(group)["members"][0]["consumer_id"] == "c"
     assert group in admin.groups()
     assert admin.delete_group(group)["status"] == "ok"
@@ -460,6 +461,7 @@ def test_the_same_works_with_asyncio(cluster: Cluster) -> None:
                 async for record in consumer:
                     found.append(record.value)
                     if len(found) == 100:
+                        await consumer.commit()
                         break
             assert sorted(found) == list(range(100))
             assert sum(part["lag"] for part in (await client.admin.group(f"g-{topic}"))["partitions"]) == 0

@@ -59,6 +59,7 @@ def test_a_broker_that_takes_long_to_answer_costs_no_membership(part: bytes) -> 
     broker.before = hang
     consumer._core._session.renew_at = 0.0
     assert ([record.value for record in consumer.poll()], broker.committed) == ([1], 0)
+    consumer.commit()
     consumer.close()
     assert broker.committed == 1
 
@@ -123,6 +124,7 @@ def test_a_heartbeat_that_is_refused_changes_nothing_for_the_consumer() -> None:
     assert consumer.partitions == [0]
     broker.member = None
     assert ([record.value for record in consumer.poll()], broker.committed) == ([1], 0)
+    consumer.commit()
     consumer.close()
 
 

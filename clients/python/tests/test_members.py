@@ -38,6 +38,7 @@ def test_a_worker_waits_for_a_partition_and_takes_it_when_it_is_free() -> None:
     assert (read(first), read(spare)) == ([0], [])
     with pytest.raises(GroupBusy):
         worker(broker, standby=False).poll()
+    first.commit()
     first.close()
     assert read(spare) == [1]
 
@@ -62,8 +63,8 @@ def test_a_worker_whose_place_another_one_took_is_told_and_stops_for_good(
     act: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     broker = Stub(records=2)
-    first, second = worker(broker, "c", max_records=1), worker(broker, "c")
-    assert (read(first), read(second)) == ([0], [0, 1])
+    first, second = worker(broker, "c"), worker(broker, "c")
+    assert [next(iter(first)).value for _ in range(2)] == read(second) == [0, 1]
     with pytest.raises(TakenOver):
         getattr(first, act)()
     asked = len(broker.asked)
@@ -73,6 +74,7 @@ def test_a_worker_whose_place_another_one_took_is_told_and_stops_for_good(
     first.close()
     assert (len(broker.asked), first.partitions) == (asked, []), "it asks for nothing more"
     assert caplog.messages == ["consumer c of group g is stopping: another consumer with the same name has replaced it"]
+    second.commit()
     second.close()
     assert broker.committed == 1
 

@@ -75,6 +75,7 @@ def test_a_stream_commits_in_each_topic(client, name):
     create(client, f"{name}.b", 3)
     with client.stream(f"{name}.*", group=name) as stream:
         assert read(stream, 3) == [("a", 1), ("a", 2), ("b", 3)]
+        stream.commit()
 
     assert [client.admin.lag(name, f"{name}.{suffix}")["lag"] for suffix in "ab"] == [0, 0]
     assert not client.admin.group(name)["members"]

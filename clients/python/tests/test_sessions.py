@@ -24,10 +24,10 @@ def test_work_that_took_longer_than_the_session_is_committed_and_not_done_again(
     consumer = member(broker, max_records=2)
     assert read(consumer) == [0, 1]
     broker.member = None
-    assert (read(consumer), broker.committed) == ([2, 3], 1)
+    assert ([next(iter(consumer)).value for _ in range(2)], broker.committed) == ([2, 3], 1)
     broker.member = None
     consumer.close()
-    assert broker.committed == 3, "closing commits it as well"
+    assert broker.committed == 2, "closing commits what is finished as well"
 
 
 def test_a_group_that_was_moved_during_the_work_is_followed() -> None:
@@ -150,9 +150,9 @@ def test_a_broker_that_lets_go_of_its_readers_is_left() -> None:
 
 
 def test_closing_without_a_broker_waits_once(ahead: list[float]) -> None:
-    broker = Stub(records=1)
+    broker = Stub(records=2)
     consumer = member(broker)
-    assert read(consumer) == [0]
+    assert [next(iter(consumer)).value for _ in range(2)] == [0, 1]
 
     def die(name: str, request: httpx.Request) -> None:
         ahead[0] += 10.0

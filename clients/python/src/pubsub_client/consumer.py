@@ -9,18 +9,18 @@ from __future__ import annotations
 import logging
 import time
 from types import TracebackType
-from typing import Any, AsyncIterator, Coroutine, Iterable, Iterator, Mapping, Optional, Union
+from typing import Any, AsyncIterator, Iterable, Iterator, Mapping, Optional, Union
 
 import httpx
 
 from . import checks
-from .errors import UNNAMED, GroupBusy, MemberFenced, PubsubError, Refused, TakenOver
-from .member import ErrorWatch, Member, has_position, log_start
+from .errors import UNNAMED, GroupBusy, MemberFenced, Refused, TakenOver
+from .member import Member, has_position, log_start
 from .options import ConsumerSettings, start_for_brokers
 from .places import Places
 from .records import Record, place_of
 from .selection import FILTERS, Texts, is_selector, topic_text
-from .session import Heartbeats, Session, leave
+from .session import Heartbeats, Session, keeping, leave
 from .steps import Pause, Steps, run, run_async
 from .stopping import Block
 from .topics import TopicsCore
@@ -50,7 +50,6 @@ class ConsumerCore:
         self.settings = settings
         self.assigned: list[int] = []
         self.block = Block()
-        self.errors = ErrorWatch()
         self._member = Member(settings.group, settings.consumer)
         self._places = Places()
         self._session = Session()
@@ -88,7 +87,6 @@ class ConsumerCore:
             yield from self._heartbeats.begin(self._named({}), self._session.interval)
         else:
             self._heartbeats.rest()
-        self.errors.reset()
         return self._places.hand_out(count)
 
     def _go_on(self) -> Steps[None]:
@@ -106,18 +104,6 @@ class ConsumerCore:
             # The caller may never come back.
             self._heartbeats.rest()
             raise
-
-    def close(self, failed: bool) -> Steps[None]:
-        """Leave the group. After a failure the records that were handed out last are unfinished, and no error hides the caller's."""
-        if not failed:
-            self._places.finish()
-            yield from self.leave()
-            return
-        self._places.abandon()
-        try:
-            yield from self.leave()
-        except PubsubError as error:
-            _LOG.info("could not leave the group; the membership ends when its session times out: %s", error)
 
     def commit(self, record: Optional[Record]) -> Steps[None]:
         """Commit up to a record, or everything that was handed out."""
@@ -181,8 +167,9 @@ class ConsumerCore:
         checks.whole("offset", offset)
         self._places.seek(partition, offset)
 
-    def leave(self) -> Steps[None]:
+    def close(self) -> Steps[None]:
         """Leave the group, so that others take its partitions over at once; commit what is finished with `auto_commit`."""
+        self._places.abandon()
         try:
             if not self._member.is_taken_over:
                 with self._member.acting():
@@ -453,10 +440,10 @@ class Consumer:
     def close(self) -> None:
         """Leave the group, so that others take its partitions over at once; commits what is finished with `auto_commit`.
 
-        While an exception is being handled, as in `finally`, the records that were returned last are not committed. If no broker is
+        The record or batch that was returned last is not finished: call `commit` first if you have processed it. If no broker is
         reached within a few seconds, the membership ends when its session times out.
         """
-        run(self._core.close(self._core.errors.has_failed()), self._http)
+        run(self._core.close(), self._http)
 
     def __iter__(self) -> Iterator[Record]:
         while True:
@@ -472,8 +459,8 @@ class Consumer:
         error: Optional[BaseException],
         trace: Optional[TracebackType],
     ) -> None:
-        with self._core.block.exit():
-            run(self._core.close(failed=error is not None), self._http)
+        with self._core.block.exit(), keeping(error):
+            self.close()
 
 
 class AsyncConsumer:
@@ -510,10 +497,9 @@ class AsyncConsumer:
         """As `Consumer.seek`."""
         self._core.seek(partition, offset)
 
-    def close(self) -> Coroutine[Any, Any, None]:
-        """As `Consumer.close`; await it."""
-        # Checked at the call: `shield` and `wait_for` run the coroutine in a task that does not see the exception.
-        return run_async(self._core.close(self._core.errors.has_failed()), self._http)
+    async def close(self) -> None:
+        """As `Consumer.close`."""
+        await run_async(self._core.close(), self._http)
 
     async def __aiter__(self) -> AsyncIterator[Record]:
         while True:
@@ -530,4 +516,5 @@ class AsyncConsumer:
         trace: Optional[TracebackType],
     ) -> None:
         async with self._core.block.exit_async():
-            await run_async(self._core.close(failed=error is not None), self._http)
+            with keeping(error):
+                await self.close()

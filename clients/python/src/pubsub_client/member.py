@@ -7,7 +7,6 @@ import os
 import re
 import secrets
 import socket
-import sys
 from contextlib import contextmanager
 from typing import Any, Iterable, Iterator, Mapping, Optional
 
@@ -22,26 +21,6 @@ def own_name() -> str:
     """Return a name that no other worker has, and that tells people where it runs."""
     host = re.sub(r"[^A-Za-z0-9.-]", "", socket.gethostname())[:_HOST_MAX]
     return f"{host or 'worker'}-{os.getpid()}-{secrets.token_hex(4)}"
-
-
-class ErrorWatch:
-    """Detects that `close` is called because of an exception, as in a `finally` block, which unlike `with` passes no error."""
-
-    def __init__(self) -> None:
-        self._before = _current_errors()
-
-    def reset(self) -> None:
-        """Ignore the exceptions that are current now: a whole consumer may run inside an `except` block."""
-        self._before = _current_errors()
-
-    def has_failed(self) -> bool:
-        """Return whether an exception that was raised since `reset` is being handled, or is ending the program."""
-        return any(now is not None and now is not before for now, before in zip(_current_errors(), self._before))
-
-
-def _current_errors() -> tuple[Optional[BaseException], Optional[BaseException]]:
-    # Functions of `atexit` see an uncaught exception only as `last_value`.
-    return sys.exc_info()[1], getattr(sys, "last_value", None)
 
 
 class Member:

@@ -10,9 +10,9 @@ from __future__ import annotations
 import logging
 import os
 import time
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from typing import Any, Callable, Collection, Mapping, Optional
+from typing import Any, Callable, Collection, Iterator, Mapping, Optional
 
 from .errors import OutcomeUnknown, PubsubError, TakenOver, Unavailable
 from .member import Member
@@ -140,6 +140,17 @@ def leave(
         yield from _unsubscribe(transport, member())
         raise
     yield from _unsubscribe(transport, member())
+
+
+@contextmanager
+def keeping(error: Optional[BaseException]) -> Iterator[None]:
+    """Keep a failure to leave the group from replacing the error that ended a `with` block."""
+    try:
+        yield
+    except PubsubError as failure:
+        if error is None:
+            raise
+        _LOG.info("could not leave the group; the membership ends when its session times out: %s", failure)
 
 
 def _unsubscribe(transport: Transport, member: Optional[Mapping[str, Any]]) -> Steps[None]:

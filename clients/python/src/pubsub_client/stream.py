@@ -7,19 +7,19 @@ import logging
 import time
 from dataclasses import dataclass
 from types import TracebackType
-from typing import Any, AsyncIterator, Collection, Coroutine, Iterator, Mapping, Optional, TypeVar
+from typing import Any, AsyncIterator, Collection, Iterator, Mapping, Optional, TypeVar
 
 import httpx
 
 from . import cooldown
-from .errors import UNNAMED, MemberFenced, PubsubError, Refused, TakenOver, TopicNotFound
+from .errors import UNNAMED, MemberFenced, Refused, TakenOver, TopicNotFound
 from .events import EventParser, Message
 from .ids import listed_id
-from .member import ErrorWatch, Member, log_start
+from .member import Member, log_start
 from .options import StreamSettings, start_for_brokers
 from .records import Record, is_superseded, place_of, selected_record
 from .selection import FILTERS, SELECTORS, Texts, is_selector, topic_text
-from .session import leave
+from .session import keeping, leave
 from .steps import NETWORK_ERRORS, Answer, Outcome, Pause, Steps, Try, lost, run, run_async
 from .stopping import Block
 from .tracing import received
@@ -66,7 +66,6 @@ class StreamCore:
         #: With a selector, the topic id in the last record of each topic.
         self._topic_ids: dict[str, str] = {}
         self.block = Block()
-        self.errors = ErrorWatch()
         self._member = Member(settings.group, settings.consumer)
         self.parser = EventParser()
         self.broker = ""
@@ -183,7 +182,6 @@ class StreamCore:
             self.last_event_id += f"~{record.partition}:{record.offset}~{record.timestamp_ms}"
         if self._member.name is not None:
             self._handed[topic, record.partition] = record.offset
-        self.errors.reset()
         received(self.transport, self.settings.group, [record])
         return StreamEvent(kind, data, message.id, record)
 
@@ -290,28 +288,17 @@ class StreamCore:
             if uncommitted.get(at, offset + 1) <= offset:
                 del uncommitted[at]
 
-    def close(self, failed: bool) -> Steps[None]:
-        """Leave the group. After a failure the last record is unfinished, and no error hides the caller's."""
-        if not failed:
-            yield from self.leave(finished=True)
-            return
+    def close(self) -> Steps[None]:
+        """Commit the finished records and leave the group, so that others take its partitions over at once."""
         if self._auto_commit:
-            # A stream that continues, here or from `last_event_id`, reads it again.
+            # A stream that continues, here or from `last_event_id`, reads the unfinished record again.
             unfinished = [at for at, offset in self._handed.items() if self._finished.get(at) != offset]
             self.last_event_id = self._id_without(self.last_event_id, unfinished)
             self._handed = dict(self._finished)
-        try:
-            yield from self.leave(finished=False)
-        except PubsubError as error:
-            _LOG.info("could not leave the group; the membership ends when its session times out: %s", error)
-
-    def leave(self, finished: bool) -> Steps[None]:
-        """Leave the group, so that others take its partitions over at once."""
         if self._first or self._member.name is None or self._member.is_taken_over:
             return
         self._first = True
-        last_commit = self.commit(None) if finished and self._auto_commit else self.commit_finished()
-        yield from leave(self.transport, last_commit, self._leaving)
+        yield from leave(self.transport, self.commit_finished(), self._leaving)
 
     def _leaving(self) -> Optional[Mapping[str, Any]]:
         if self.settings.group is None:
@@ -405,20 +392,17 @@ class Stream:
             self._core.ended()
 
     def commit(self, record: Optional[Record] = None) -> None:
-        """Commit everything that was handed out, or one partition up to a record; for `commit="manual"`."""
+        """Commit everything that was handed out, or one partition up to a record."""
         run(self._core.commit(record), self._http)
 
     def close(self) -> None:
         """End the stream and leave the group, so that others take its partitions over at once.
 
-        With `commit="auto"` every record that was returned is committed first, except for the last one while an exception is being
-        handled. Breaking out of a loop only closes the connection: iterating again continues after the last event.
+        With `commit="auto"` the records before the current one are committed; call `commit` first if that one is finished too.
+        Breaking out of a loop only closes the connection: iterating again continues after the last event.
         """
-        self._close(self._core.errors.has_failed())
-
-    def _close(self, failed: bool) -> None:
         self._drop()
-        run(self._core.close(failed), self._http)
+        run(self._core.close(), self._http)
 
     def _drop(self) -> None:
         response, self._response = self._response, None
@@ -435,8 +419,8 @@ class Stream:
         error: Optional[BaseException],
         trace: Optional[TracebackType],
     ) -> None:
-        with self._core.block.exit():
-            self._close(failed=error is not None)
+        with self._core.block.exit(), keeping(error):
+            self.close()
 
     def _open(self) -> None:
         try:
@@ -529,14 +513,10 @@ class AsyncStream:
         """As `Stream.commit`."""
         await run_async(self._core.commit(record), self._http)
 
-    def close(self) -> Coroutine[Any, Any, None]:
-        """As `Stream.close`; await it."""
-        # Checked at the call: `shield` and `wait_for` run the coroutine in a task that does not see the exception.
-        return self._close(self._core.errors.has_failed())
-
-    async def _close(self, failed: bool) -> None:
+    async def close(self) -> None:
+        """As `Stream.close`."""
         await self._drop()
-        await run_async(self._core.close(failed), self._http)
+        await run_async(self._core.close(), self._http)
 
     async def _drop(self) -> None:
         response, self._response = self._response, None
@@ -554,7 +534,8 @@ class AsyncStream:
         trace: Optional[TracebackType],
     ) -> None:
         async with self._core.block.exit_async():
-            await self._close(failed=error is not None)
+            with keeping(error):
+                await self.close()
 
     async def _open(self) -> None:
         try:

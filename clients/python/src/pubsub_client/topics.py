@@ -18,13 +18,12 @@ from .errors import (
     UNNAMED,
     MemberFenced,
     OutcomeUnknown,
-    PubsubError,
     Refused,
     TakenOver,
     TopicNotFound,
     Unavailable,
 )
-from .member import ErrorWatch, Member
+from .member import Member
 from .options import WAIT_MAX, ConsumerSettings, start_for_brokers
 from .records import Record, is_superseded, place_of, selected_record
 from .selection import SELECTORS
@@ -56,7 +55,6 @@ class TopicsCore:
 
         self.transport = transport
         self.block = Block()
-        self.errors = ErrorWatch()
         self._selector = selector
         self._settings = settings
         self._member = Member(settings.group, settings.consumer)
@@ -115,7 +113,6 @@ class TopicsCore:
             yield from self._heartbeats.begin(self._membership(), self._interval)
         else:
             self._heartbeats.rest()
-        self.errors.reset()
         self._returned = [self._waiting.popleft() for _ in range(min(count, len(self._waiting)))]
         return list(self._returned)
 
@@ -278,21 +275,15 @@ class TopicsCore:
         with suppress(TopicNotFound):
             yield from self.transport.as_member("/commit", {**body, **self._member.fields(topic["member_epoch"])}, SELECTORS)
 
-    def close(self, failed: bool) -> Steps[None]:
-        """Leave the group. After a failure the last returned records are unfinished, and no error hides the caller's."""
-        if failed:
-            self._waiting.extendleft(reversed(self._returned))
-            self._returned = []
-        self._finish()
+    def close(self) -> Steps[None]:
+        """Leave the group. The records that were returned last are unfinished, and are returned again if the consumer continues."""
+        self._waiting.extendleft(reversed(self._returned))
+        self._returned = []
 
         try:
             if not self._member.is_taken_over:
                 with self._member.acting():
                     yield from leave(self.transport, self._prepare_to_leave(), self._end_membership)
-        except PubsubError as error:
-            if not failed:
-                raise
-            _LOG.info("could not leave the group; the membership ends when its session times out: %s", error)
         finally:
             self._heartbeats.stop()
 
