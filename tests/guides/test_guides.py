@@ -83,9 +83,10 @@ def reader(tmp_path):
         yield reader
 
 
-def test_django_publishes_one_job_for_a_form_that_is_submitted_twice(reader):
+def start_django(reader):
     reader.open("docs/guides/web-jobs.md")
     reader.run("pubsub topic create")
+    reader.run("pubsub group set")
     reader.start("python -m django")
 
     def is_listening():
@@ -93,10 +94,28 @@ def test_django_publishes_one_job_for_a_form_that_is_submitted_twice(reader):
             return httpx.get(f"http://{reader.web}", trust_env=False)
 
     eventually("the web server listens", is_listening)
+
+
+def test_django_publishes_one_job_for_a_form_that_is_submitted_twice(reader):
+    start_django(reader)
     reader.run("curl")
     reader.run("curl")
     assert reader.values("signups") == [{"email": "ada@example.org"}]
     reader.start("python worker.py", "Welcome, ada@example.org\n")
+
+
+def test_django_cancels_only_the_job_that_an_id_was_returned_for(reader):
+    def post(view, **form):
+        return httpx.post(f"http://{reader.web}/{view}", data=form, trust_env=False)
+
+    start_django(reader)
+    reader.run("curl")
+    reader.run("job=")
+    assert post("cancel", job="0:0").status_code == 404
+
+    job = post("signup", email="cy@example.org", form_id="1").json()["job"]
+    assert [post("cancel", job=job).json()["cancelled"] for _ in range(2)] == [True, False]
+    assert reader.output("pubsub work signups --group mailers --until-empty --exec cat").strip() == '{"email":"ada@example.org"}'
 
 
 def test_the_outbox_publishes_an_event_once_although_its_row_survives_a_crash(reader):

@@ -51,7 +51,7 @@ import { contentOf, fromWire } from './records.js';
  *   & { reason: string, attempts: number, redriven: boolean, discarded?: boolean, processed?: boolean }} DeadLetterRecord
  */
 
-/** Jobs or dead letters. @typedef {Iterable<{ partition: number, offset: number }>} Positions */
+/** Jobs or dead letters. @typedef {Iterable<{ partition: number, offset: number } | import('./records.js').Delivery>} Positions */
 
 /** The largest page, and the longest list of positions in one request. */
 const PAGE_MAX = 1_000;

@@ -4,7 +4,7 @@ import { MalformedAnswer, PartlyPublished, PubsubError, Refused, refusedWith } f
 import { Lane, RECORDS_MAX } from './lane.js';
 import { FLAG, MILLISECONDS, OBJECT, ANYTHING, WHOLE, checked, oneOf, segment, shown } from './options.js';
 import { partitionOfKey, toWire } from './records.js';
-import { RECORD_OPTIONS, canShare, lacksDeduplication, sendingOf, withKey } from './sending.js';
+import { RECORD_OPTIONS, lacksDeduplication, sendingOf, withKey } from './sending.js';
 import { spansOf } from './tracing.js';
 import { randomId } from './transport.js';
 
@@ -105,7 +105,7 @@ export class Producer {
 
   /**
    * Publishes many records, in as few requests as fit; those of one key stay in order, and so does the answer. Throws
-   * PartlyPublished if a request failed after another one succeeded. A record with its own idempotency key or delay is sent in a
+   * PartlyPublished if a request failed after another one succeeded. A record with an idempotency key or a delay is sent in a
    * request of its own.
    * @param {Iterable<import('./records.js').NewRecord<T>>} given
    * @returns {Promise<Delivery[]>}
@@ -178,7 +178,7 @@ export class Producer {
     for (const index of indices) {
       const grown = texts[index].traced.length;
       const isFull = piece.length >= RECORDS_MAX || size + grown > CHARACTERS_MAX;
-      if (piece.length > 0 && (isFull || !canShare(sendings[piece[0]], sendings[index]))) {
+      if (piece.length > 0 && (isFull || sendings[piece[0]].isAlone || sendings[index].isAlone)) {
         yield piece;
         [piece, size] = [[], 0];
       }
@@ -235,8 +235,7 @@ export class Producer {
       const warnings = sending.idempotencyKey === undefined ? [] : (response.warnings ?? []);
       this.#logWarnings(warnings);
       const warned = warnings.length > 0 ? { warnings } : {};
-      const delayed = { partition: 0, offset: 0, dueMs: Number(response.due_ms), id: response.id, ...outcome, ...warned };
-      return records.map(() => deliveryOf(delayed));
+      return [deliveryOf({ dueMs: Number(response.due_ms), id: response.id, ...outcome, ...warned })];
     }
     /** @type {{ partition: number, offset: number }[]} */
     const results = isList ? (response.results ?? []) : [response];

@@ -24,15 +24,15 @@ import { refuseUnknown, shown } from './options.js';
  */
 
 /**
- * What became of a record that was published. Of a delayed one neither partition nor offset is known yet: both are 0.
+ * What became of a record that was published.
  * @typedef {object} Delivery
- * @property {number} partition
- * @property {number} offset
+ * @property {number} [partition] Absent for a delayed record, which gets its position when it is due.
+ * @property {number} [offset] Absent for a delayed record.
  * @property {number} retries How many tries failed before.
  * @property {boolean} [possiblyDuplicated] Whether one of them may have stored the record too. Never with an idempotent producer.
  * @property {boolean} perhapsTwice The former name of `possiblyDuplicated`.
  * @property {number} [dueMs] Of a delayed record: nobody can read it before this time, ms since 1970.
- * @property {string} [id] Of a delayed record: the id for `admin.cancelDelayed`.
+ * @property {string} [id] Of a delayed record: the id for `admin.cancelDelayed`. No other record has it.
  * @property {string[]} [warnings] Of a delayed record with an idempotency key: the brokers' warnings, such as that the key belongs to a
  *   cancelled record.
  * @property {boolean} [duplicate] With an idempotency key: whether brokers had already stored a record with that key, for an earlier call

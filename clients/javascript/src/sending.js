@@ -33,16 +33,8 @@ export function sendingOf(record, producer) {
   if (at !== undefined) return { idempotencyKey, deliverAtMs: timeMs(at), isDelayed: true, isAlone: true };
   // Brokers accept only whole numbers.
   const delayMs = Math.ceil(own ?? producer.delayMs ?? 0) || undefined;
-  return { idempotencyKey, delayMs, isDelayed: delayMs !== undefined, isAlone: hasOwnDelay || idempotencyKey !== undefined };
-}
-
-/**
- * Whether two records can be sent in one request.
- * @param {Sending} first
- * @param {Sending} second
- */
-export function canShare(first, second) {
-  return !first.isAlone && !second.isAlone && first.delayMs === second.delayMs;
+  const isDelayed = delayMs !== undefined;
+  return { idempotencyKey, delayMs, isDelayed, isAlone: isDelayed || idempotencyKey !== undefined };
 }
 
 /**

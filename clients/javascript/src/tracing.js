@@ -155,7 +155,7 @@ function withContext(record, carrier) {
   return { ...record, value: record.value, key: record.key, headers: { ...headers, ...carrier } };
 }
 
-/** @param {{ partition: number, offset: number }} record */
+/** @param {{ partition?: number, offset?: number }} record */
 function positionOf({ partition, offset }) {
   return { 'messaging.destination.partition.id': String(partition), 'messaging.pubsub.offset': offset };
 }

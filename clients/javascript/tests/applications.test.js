@@ -88,11 +88,12 @@ describe('without OpenTelemetry', () => {
     const repeat = await producer.publish(value, { key, headers, at, idempotencyKey: 'last' });
     assert.deepEqual([last.duplicate, repeat.duplicate, repeat.id], [false, true, last.id]);
     const batch = await client.producer(topic, { delayMs: HOUR }).publishMany(recordsOf([...Array(1001).keys()]));
+    for (const { partition, offset } of [last, repeat, ...batch]) assert.deepEqual([partition, offset], [undefined, undefined]);
     const listed = await all(admin.delayed(topic));
     assert.deepEqual(listed.pop(), { topic, id: last.id, partition: 0, dueMs: at.getTime(), key, value, headers });
     assert.deepEqual([listed.length, new Set(valuesOf(listed)).size, await admin.countDelayed(topic)], [1001, 1001, 1002]);
-    assert.deepEqual([await admin.cancelDelayed(topic, batch[0].id), await admin.cancelDelayed(topic, batch[0].id)], [1000, 0]);
-    assert.equal(await admin.cancelAllDelayed(topic), 2);
+    assert.deepEqual([await admin.cancelDelayed(topic, batch[0].id), await admin.cancelDelayed(topic, batch[0].id)], [1, 0]);
+    assert.equal(await admin.cancelAllDelayed(topic), 1001);
     await producer.publish('overdue', { at: Date.now() - HOUR });
     assert.deepEqual((await take(topic, 1)).map((record) => [record.value, record.headers]), [['overdue', {}]]);
   });

@@ -81,12 +81,13 @@ def test_delayed_records_are_listed_counted_and_cancelled(client, topic):
     assert (last.due_ms, last.duplicate) == (at.timestamp() * 1000, False)
     assert (repeat.id, repeat.due_ms, repeat.duplicate) == (last.id, last.due_ms, True)
     batch = client.producer(topic, delay=3600).publish_many(range(1001))
+    assert {(delivery.partition, delivery.offset) for delivery in (last, repeat, *batch)} == {(None, None)}
     listed = list(admin.delayed(topic))
     assert sorted(record.value for record in listed[:-1]) == list(range(1001))
     assert (listed[-1].id, listed[-1].key, listed[-1].value, listed[-1].headers) == (last.id, b"\xfe", b"\xff", {"kind": "mail"})
     assert admin.count_delayed(topic) == 1002
-    assert [admin.cancel_delayed(topic, batch[0].id), admin.cancel_delayed(topic, batch[0].id)] == [1000, 0]
-    assert admin.cancel_all_delayed(topic) == 2
+    assert [admin.cancel_delayed(topic, batch[0].id), admin.cancel_delayed(topic, batch[0].id)] == [1, 0]
+    assert admin.cancel_all_delayed(topic) == 1001
     producer.publish("overdue", at=at - timedelta(days=1))
     assert [record.value for record in take(client, topic, 1)] == ["overdue"]
 

@@ -106,7 +106,7 @@ class ProducerCore:
         self._topic = topic
         self._settings = settings
         self._idempotent = settings.idempotent and settings.acks == "all"
-        self._default = Sending(delay=settings.delay)
+        self._default = Sending.of(None, settings.delay, None)
         self._generate_keys_from = 0.0
         self._begin()
         self._partitions = 0
@@ -200,7 +200,7 @@ class ProducerCore:
             for warning in warnings:
                 if cooldown.is_due(self._topic, warning):
                     _LOG.warning("topic %s: %s", self._topic, warning)
-            return [Delivery(0, 0, reply.retries, False, int(response["due_ms"]), duplicate, response.get("id"), warnings)] * count
+            return [Delivery(None, None, reply.retries, False, int(response["due_ms"]), duplicate, response.get("id"), warnings)]
         results = response.get("results", []) if publish.is_list else [response]
         if len(results) != count:
             raise MalformedAnswer(reply.broker, f"{count} records were sent, but the response has {len(results)} results")
@@ -394,7 +394,7 @@ class Producer:
     def publish_many(self, records: Iterable[Any]) -> list[Delivery]:
         """Publish many records (`NewRecord`, or plain values); the answer has their order.
 
-        A record with its own idempotency key or delay is sent in a request of its own. Raises PartlyPublished if a request failed
+        A record with an idempotency key or a delay is sent in a request of its own. Raises PartlyPublished if a request failed
         after another one succeeded.
         """
         return run(self._core.publish(as_records(records), is_batch=True), self._http)

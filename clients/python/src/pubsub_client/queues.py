@@ -16,10 +16,10 @@ from .types import Discarded, JobsCancelled, Redriven
 
 class _Positioned(Protocol):
     @property
-    def partition(self) -> int: ...
+    def partition(self) -> int | None: ...
 
     @property
-    def offset(self) -> int: ...
+    def offset(self) -> int | None: ...
 
 
 #: Jobs or dead letters, or their `(partition, offset)` pairs.
@@ -120,7 +120,7 @@ def cancel(transport: Transport, group: str, topic: str, selected: Positions) ->
     for item in items:
         if isinstance(item, DeadLetterRecord):
             raise TypeError("jobs contains a dead letter, whose position is in the dead-letter topic: use discard_dead_letters")
-        if isinstance(item, Delivery) and item.id is not None:
+        if isinstance(item, Delivery) and item.offset is None:
             raise TypeError("jobs contains the delivery of a delayed record, which has no offset: use cancel_delayed")
 
     total: JobsCancelled = {"group": group, "topic": topic, "cancelled": 0, "in_flight": 0}

@@ -143,10 +143,11 @@ def with_stopping(record: TakenRecord, stopping: Stopping) -> TakenRecord:
 
 @dataclass(frozen=True)
 class Delivery:
-    """What became of a record that was published. Of a delayed one neither partition nor offset is known yet: both are 0."""
+    """What became of a record that was published."""
 
-    partition: int
-    offset: int
+    #: Both are None for a delayed record, which gets its position when it is due.
+    partition: Optional[int]
+    offset: Optional[int]
     #: How many tries failed before.
     retries: int = 0
     #: Whether one of them may have taken it as well, so that it is there twice. Never of an idempotent producer.
@@ -156,7 +157,7 @@ class Delivery:
     #: Whether brokers had already stored a record with this idempotency key, for an earlier call or an earlier attempt of this one.
     #: The other fields then describe that record.
     duplicate: bool = False
-    #: Of a delayed record: the id for `Admin.cancel_delayed`.
+    #: Of a delayed record: the id for `Admin.cancel_delayed`. No other record has it.
     id: Optional[str] = None
     #: Of a delayed record with an idempotency key: the brokers' warnings, such as that the key belongs to a cancelled record.
     warnings: tuple[str, ...] = ()

@@ -54,7 +54,7 @@ class Spans:
             _W3C.inject(carrier)
             deliveries = yield from publish([_with_context(record, carrier) for record in records])
             # A delayed record has no position yet.
-            if len(deliveries) == 1 and deliveries[0].due_ms is None:
+            if len(deliveries) == 1 and deliveries[0].offset is not None:
                 span.set_attributes(_position(deliveries[0]))
             return deliveries
 
