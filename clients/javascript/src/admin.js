@@ -187,7 +187,7 @@ export class Admin {
   delayed(topic, formats = {}) {
     const path = delayedPath(topic);
     const query = formatFields(checked('delayed', formats, FORMATS));
-    return itemsOf((page) => this.#call('GET', path, { ...query, ...page }), readDelayed);
+    return itemsOf((page) => this.#read(path, { ...query, ...page }), readDelayed);
   }
 
   /** Returns the number of delayed records that are not due yet. @param {string} topic @returns {Promise<number>} */
@@ -319,7 +319,7 @@ export class Admin {
   async job(group, topic, position, formats = {}) {
     const [partition, offset] = placeOf(position);
     const path = queuePath(group, topic, `jobs/${Number(partition)}/${Number(offset)}`);
-    return readJobDetail(topic, await this.#call('GET', path, { topic, ...formatFields(checked('job', formats, FORMATS)) }));
+    return readJobDetail(topic, await this.#read(path, { topic, ...formatFields(checked('job', formats, FORMATS)) }));
   }
 
   /**
@@ -372,7 +372,7 @@ export class Admin {
     const { includeRedriven, reason, ...formats } = checked('deadLetters', filter, { includeRedriven: FLAG, reason: TEXT, ...FORMATS });
     const path = queuePath(group, topic, 'dead-letters');
     const query = { topic, include_redriven: includeRedriven, reason, ...formatFields(formats) };
-    return itemsOf((page) => this.#call('GET', path, { ...query, ...page }), readDeadLetters);
+    return itemsOf((page) => this.#read(path, { ...query, ...page }), readDeadLetters);
   }
 
   /**
@@ -457,6 +457,13 @@ export class Admin {
    */
   async #call(method, path, query, body, once = method === 'DELETE') {
     const response = await this.#transport.json({ method, path, query, body, once });
+    await this.#transport.learn();
+    return response;
+  }
+
+  /** Gets a response that holds records. @param {string} path @param {Record<string, any>} query */
+  async #read(path, query) {
+    const response = await this.#transport.records({ method: 'GET', path, query });
     await this.#transport.learn();
     return response;
   }

@@ -17,8 +17,6 @@ import { Worker } from './worker.js';
 
 /** @typedef {import('./transport.js').Settings} Settings */
 
-/** @type {import('./options.js').Kind} */
-const JSON_FUNCTIONS = [({ parse, stringify }) => [parse, stringify].every(FUNCTION[0]), 'an object with the functions parse and stringify'];
 /** An empty one keeps back what a pod has. @type {import('./options.js').Kind} */
 const TOKEN = [(value) => typeof value === 'string', 'a string'];
 /** @type {Record<keyof Settings, import('./options.js').Kind>} */
@@ -28,7 +26,6 @@ const OPTIONS = {
   responseTimeoutMs: MILLISECONDS,
   answerTimeoutMs: MILLISECONDS,
   retry: OBJECT,
-  json: JSON_FUNCTIONS,
   fetch: FUNCTION,
   log: FUNCTION,
   tracing: FLAG,
@@ -186,7 +183,7 @@ export class Client {
     const query = { key_encoding: 'base64', ...formatFields(checked('get', formats, FORMATS)) };
     let record = null;
     try {
-      record = fromWire(topic, await this.#transport.json({ method: 'GET', path, query }));
+      record = fromWire(topic, await this.#transport.records({ method: 'GET', path, query }));
     } catch (error) {
       if (!refusedWith(error, ['KEY_NOT_FOUND'])) throw error;
     }

@@ -379,7 +379,7 @@ export class Consumer {
       const cursors = this.#places.cursors(this.#assigned);
       const reply = await this.#member.send(this.#request(cursors, wait));
       this.#refusals = 0;
-      const body = this.#transport.parse(reply);
+      const body = this.#transport.parseRecords(reply);
       // A partition that was just assigned is read once its start is known.
       this.#outdated = !this.#places.take(cursors, body);
       if (body.records.length > 0 || performance.now() - asked >= wait / 2) return;

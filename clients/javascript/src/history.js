@@ -34,7 +34,7 @@ export async function readHistory(transport, topic, options) {
   do {
     const missing = Math.min(last - history.records.length, REQUEST_MAX);
     const query = { ...filterQuery(reading), ...formatFields(reading), last: missing, before: history.before };
-    const page = await transport.json({ method: 'GET', path, query });
+    const page = await transport.records({ method: 'GET', path, query });
     history.records.unshift(...page.records.map((/** @type {any} */ wire) => fromWire(topic, wire)));
     history.before = page.before;
     history.lastEventId ??= page.last_event_id;

@@ -5,6 +5,7 @@ export { Client } from './client.js';
 export { Consumer } from './consumer.js';
 export { MalformedAnswer, OutcomeUnknown, PartlyPublished, PubsubError, Refused, TakenOver, Unavailable } from './errors.js';
 export { LoggedOut, MalformedResponse, PartiallyPublished } from './errors.js';
+export { ExactNumber, JSON_NULL } from './json.js';
 export { Producer } from './producer.js';
 export { partitionOfKey } from './records.js';
 export { RETRY } from './retry.js';

@@ -156,7 +156,7 @@ export function segment(what, name) {
 
 /**
  * Returns partition and offset of a record.
- * @param {{ partition: number, offset: number }} record
+ * @param {{ partition?: number, offset?: number }} record
  * @returns {[number, number]}
  */
 export function placeOf(record) {
@@ -164,7 +164,7 @@ export function placeOf(record) {
   if (![partition, offset].every((part) => part !== undefined && part !== null && Number.isInteger(Number(part)))) {
     throw new TypeError(`partition ${partition} and offset ${offset} are not a valid position: pass a record, or both numbers`);
   }
-  return [partition, offset];
+  return [Number(partition), Number(offset)];
 }
 
 /** Returns a value as an error shows it. @param {unknown} value */

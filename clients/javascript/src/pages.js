@@ -103,14 +103,15 @@ export function readJobDetail(topic, job) {
 
 /** @param {{ dead_letter_topic: string, dead_letters: any[] }} page @returns {DeadLetterRecord[]} */
 export function readDeadLetters({ dead_letter_topic: topic, dead_letters: letters }) {
-  return letters.map((wire) => ({
-    ...fromWire(topic, wire),
-    reason: wire.reason,
-    attempts: Number(wire.attempts),
-    redriven: wire.redriven,
-    discarded: wire.discarded === true,
-    processed: wire.processed === true,
-  }));
+  return letters.map((wire) =>
+    fromWire(topic, wire, {
+      reason: wire.reason,
+      attempts: Number(wire.attempts),
+      redriven: wire.redriven,
+      discarded: wire.discarded === true,
+      processed: wire.processed === true,
+    }),
+  );
 }
 
 /**
@@ -122,7 +123,7 @@ export function selectionsOf(selected) {
   if (selected === undefined) return [undefined];
   const positions = listed(selected).map((item) => {
     const [partition, offset] = placeOf(item);
-    return { partition: Number(partition), offset: Number(offset) };
+    return { partition, offset };
   });
   const length = Math.ceil(positions.length / PAGE_MAX);
   return Array.from({ length }, (_, index) => positions.slice(index * PAGE_MAX, (index + 1) * PAGE_MAX));

@@ -190,9 +190,8 @@ export class Producer {
 
   /** @param {NewRecord} record @param {NewRecord} untraced @returns {Wire} */
   #textOf(record, untraced) {
-    const { json } = this.#transport.settings;
-    const traced = json.stringify(toWire(record));
-    return { traced, untraced: record === untraced ? traced : json.stringify(toWire(untraced)) };
+    const traced = toWire(record, untraced);
+    return { traced, untraced: record === untraced ? traced : toWire(untraced) };
   }
 
   /**

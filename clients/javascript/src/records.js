@@ -1,10 +1,11 @@
 // Records on their way to a topic and from it.
 
+import { JSON_NULL, parse, stringify } from './json.js';
 import { refuseUnknown, shown } from './options.js';
 
 /**
  * A record to publish. The value is anything that JSON has a form for, or bytes: an ArrayBuffer, or a view of one such as a
- * Uint8Array. Records of one key stay in order. One that was read can be published again, in its HTTP form; its position is ignored.
+ * Uint8Array. `null` is a tombstone. Records of one key stay in order. One that was read can be published again; its position is ignored.
  * @template [T=unknown]
  * @typedef {{ value: T, key?: Key | null, headers?: Record<string, unknown> } & RecordOptions} NewRecord
  */
@@ -48,7 +49,8 @@ import { refuseUnknown, shown } from './options.js';
  * @property {number} offset
  * @property {number} timestampMs Given by the leader, since 1970; the same on every replica.
  * @property {string | Uint8Array | null} key Bytes if it is not UTF-8, or if the key format is `bytes`.
- * @property {T} value As published, unless the topic or the reader has a value format.
+ * @property {T} value As published, unless the topic or the reader has a value format. `null` is a tombstone, and `JSON_NULL` the JSON
+ *   `null`.
  * @property {Record<string, any>} headers
  */
 
@@ -63,7 +65,7 @@ import { refuseUnknown, shown } from './options.js';
 
 /**
  * A record as brokers write it.
- * @typedef {{ partition: number, offset: number, ts_ms: number, key: string | null, key_encoding?: string, value: any, value_encoding?: string, headers: Record<string, any> }} WireRecord
+ * @typedef {{ partition: number, offset: number, ts_ms: number, key: string | null, key_encoding?: string, value: any, value_encoding?: string, value_text?: string, json_null?: boolean, headers: Record<string, any> }} WireRecord
  */
 
 /** What a record may have, one that was read included. */
@@ -72,41 +74,68 @@ const MEMBERS = [
   ...['topic', 'partition', 'offset', 'timestampMs', 'receipt', 'attempt', 'reason', 'attempts', 'redriven', 'discarded', 'processed'],
 ];
 
+/** The JSON that each value was parsed from, by the value if that is an object, and otherwise by its record. @type {WeakMap<object, string>} */
+const VALUE_TEXTS = new WeakMap();
+
+/** @param {{ value: unknown }} record @returns {object} */
+function holderOf(record) {
+  return typeof record.value === 'object' && record.value !== null ? record.value : record;
+}
+
 /**
- * Returns a record as a broker takes it.
+ * Returns a record as the JSON that a broker takes.
  * @param {NewRecord} record
- * @returns {Record<string, unknown>}
+ * @param {NewRecord} [given] The caller's record, if `record` is a copy with trace headers.
+ * @returns {string}
  */
-export function toWire(record) {
+export function toWire(record, given = record) {
   if (typeof record !== 'object' || record === null) throw new TypeError(`${shown(record)} is not a record: expected { value: … }`);
   for (const name of Object.keys(record)) refuseUnknown('a record', name, MEMBERS);
   const { value, key, headers } = record;
   if (value === undefined) throw new TypeError('a record needs a value, which may be null');
   const bytes = bytesOf(value);
   /** @type {Record<string, unknown>} */
-  const wire = bytes ? { value: toBase64(bytes), value_encoding: 'base64' } : { value };
+  const wire = {};
+  const text = bytes ? `"${toBase64(bytes)}"` : textOf(given);
+  if (bytes) wire.value_encoding = 'base64';
+  if (text === 'null' && value !== null) wire.json_null = true;
   if (key instanceof Uint8Array) Object.assign(wire, { key: toBase64(key), key_encoding: 'base64' });
   else if (typeof key === 'string') wire.key = key;
   else if (key != null) throw new TypeError(`the key of a record is ${shown(key)}: expected a Uint8Array or a string, such as String(key)`);
   if (headers != null) wire.headers = headers;
-  return wire;
+  const others = stringify(wire).slice(1, -1);
+  return `{"value":${text}${others && `,${others}`}}`;
+}
+
+/** Returns a record's value as JSON. One that was read keeps its bytes, unless the program has changed it. @param {NewRecord} record */
+function textOf(record) {
+  const text = stringify(record.value);
+  if (text === undefined) throw new TypeError('the toJSON method of the value returns undefined: return null or a value');
+  const read = VALUE_TEXTS.get(holderOf(record));
+  return read !== undefined && (read === text || stringify(parse(read)) === text) ? read : text;
 }
 
 /**
  * Reads a record as a broker writes it.
+ * @template {object} M
  * @param {string} topic
  * @param {WireRecord} wire
- * @returns {ConsumedRecord}
+ * @param {M} [more] Further members.
+ * @returns {ConsumedRecord & M}
  */
-export function fromWire(topic, wire) {
-  return { topic, partition: Number(wire.partition), offset: Number(wire.offset), timestampMs: Number(wire.ts_ms), ...contentOf(wire) };
+export function fromWire(topic, wire, more) {
+  const position = { topic, partition: Number(wire.partition), offset: Number(wire.offset), timestampMs: Number(wire.ts_ms) };
+  const record = Object.assign({ ...position, ...contentOf(wire) }, more);
+  if (wire.value_text !== undefined && wire.value !== null && record.value === wire.value) VALUE_TEXTS.set(holderOf(record), wire.value_text);
+  return record;
 }
 
 /** Returns the key, value and headers of a record in a response. @param {WireRecord} wire */
 export function contentOf(wire) {
+  const value = wire.json_null ? JSON_NULL : wire.value;
   return {
     key: wire.key_encoding === 'base64' && wire.key !== null ? fromBase64(wire.key) : wire.key,
-    value: wire.value_encoding === 'base64' ? fromBase64(wire.value) : wire.value,
+    value: wire.value_encoding === 'base64' ? fromBase64(value) : value,
     headers: wire.headers ?? {},
   };
 }
@@ -118,7 +147,7 @@ export function contentOf(wire) {
  * @returns {TakenRecord}
  */
 export function fromTaken(topic, wire) {
-  return { ...fromWire(topic, wire), receipt: wire.receipt, attempt: Number(wire.attempt) };
+  return fromWire(topic, wire, { receipt: wire.receipt, attempt: Number(wire.attempt) });
 }
 
 /** Returns the bytes that a value is, if it is some. @param {unknown} value */

@@ -71,7 +71,7 @@ export class SelectedTopics {
       const sentAt = performance.now();
       const waitMs = before === undefined ? 0 : Math.max(end - sentAt, 0);
       const reply = await this.#member.send(this.#request(waitMs, signal));
-      this.#accept(this.#transport.parse(reply));
+      this.#accept(this.#transport.parseRecords(reply));
 
       // A broker that is stopping responds at once, without progress.
       const isEarly = performance.now() - sentAt < waitMs / 2;

@@ -3,6 +3,7 @@
 import { OutcomeUnknown, TakenOver, UNNAMED, Unavailable, refusal, refusedWith } from './errors.js';
 import { EventParser } from './events.js';
 import { listedId } from './ids.js';
+import { parse, withValueTexts } from './json.js';
 import { FILTER, FORMATS, FUNCTION, START, TEXT, WHOLE } from './options.js';
 import { checked, filterQuery, formatFields, fromText, isSelector, oneOf, placeOf, refuseNamedFilter, segment, topicOf } from './options.js';
 import { unlessEnding } from './process.js';
@@ -440,7 +441,7 @@ export class Stream {
     if (message.data === '') return undefined;
     let data;
     try {
-      data = this.#transport.settings.json.parse(message.data);
+      data = parse(withValueTexts(message.data));
     } catch {
       return undefined;
     }

@@ -9,7 +9,7 @@ import { Bearer } from './credentials.js';
 import { LoggedOut, MalformedAnswer, OutcomeUnknown, Unavailable, detailText, refusal } from './errors.js';
 import { unsupported } from './features.js';
 import { CLUSTER_HEADER, Identity } from './identity.js';
-import { JSON_FORM } from './json.js';
+import { parse, stringify, withValueTexts } from './json.js';
 import { Backoff, RETRY, pause, unlessAborted } from './retry.js';
 import { EndUserTokens } from './tokens.js';
 
@@ -21,7 +21,6 @@ import { EndUserTokens } from './tokens.js';
  * @property {number} [responseTimeoutMs] Timeout for a response, except for long polls (10 s).
  * @property {number} answerTimeoutMs The former name of `responseTimeoutMs`.
  * @property {import('./retry.js').RetryPolicy} retry Between tries.
- * @property {import('./json.js').JsonForm} json How JSON is read and written.
  * @property {typeof globalThis.fetch} fetch What makes requests.
  * @property {string} [token] Lets the program in where brokers ask who it is; if not given, what `PUBSUB_TOKEN` or the pod has.
  *   An empty one keeps the token that opens the Kubernetes API from being shown.
@@ -76,7 +75,6 @@ const NO_TLS = /CERT|SIGNATURE|^ERR_SSL_.*(VERSION|HANDSHAKE)/;
 export const SETTINGS = {
   answerTimeoutMs: 10_000,
   retry: RETRY,
-  json: JSON_FORM,
   fetch: (input, init) => globalThis.fetch(input, init),
   log: (line) => console.warn(line),
 };
@@ -191,10 +189,24 @@ export class Transport {
     return this.parse(await this.send(request));
   }
 
+  /**
+   * As `json`, for a response that holds records.
+   * @param {Request} request
+   * @returns {Promise<any>}
+   */
+  async records(request) {
+    return this.parseRecords(await this.send(request));
+  }
+
+  /** @param {Reply} reply @returns {any} */
+  parseRecords(reply) {
+    return this.parse({ ...reply, text: withValueTexts(reply.text) });
+  }
+
   /** @param {Reply} reply @returns {any} */
   parse(reply) {
     try {
-      return this.settings.json.parse(reply.text);
+      return parse(reply.text);
     } catch (error) {
       throw new MalformedAnswer(reply.broker, String(error));
     }
@@ -210,7 +222,7 @@ export class Transport {
     const backoff = new Backoff(retry, request.deadlineMs);
     const requestId = this.#requestId();
     const given = request.body;
-    const body = given === undefined || typeof given === 'string' ? given : this.settings.json.stringify(given);
+    const body = given === undefined || typeof given === 'string' ? given : stringify(given);
     let [tries, unknownTries, asked, outdated] = [0, 0, 0, 0];
     /** @type {Failure | undefined} */
     let last;

@@ -245,7 +245,7 @@ export class Work {
     await this.transport.learn();
     const asked = performance.now();
     const reply = await this.#ask('/take', { ...body, ...formatFields(options) }, { patienceMs: waitMs + ANSWER_SLACK_MS, deadlineMs });
-    const { records, refused = [], warnings = [], blocked, ack_wait_ms: ackWaitMs } = this.transport.parse(reply);
+    const { records, refused = [], warnings = [], blocked, ack_wait_ms: ackWaitMs } = this.transport.parseRecords(reply);
     this.ackWaitMs = Number(ackWaitMs);
     this.sayExpired(refused);
     if (blocked) this.#logBlocked(blocked);

@@ -64,35 +64,10 @@ test('values, keys and headers come back as they were published', options, async
   assert.ok(records.every((record) => record.topic === topic && record.timestampMs > 1.6e12));
 });
 
-test('integers past 2^53 survive with a JSON form of the caller', options, async () => {
-  const topic = await newTopic();
-  const json = {
-    stringify: (value) => JSON.stringify(value, (_, part) => (typeof part === 'bigint' ? `#${part}#` : part)).replace(/"#(\d+)#"/g, '$1'),
-    parse: (text) => JSON.parse(text.replace(/:(\d{16,})/g, ':"$1"')),
-  };
-  const exact = new Client(cluster.urls, { json });
-  await exact.producer(topic).publish(9007199254740993n);
-  assert.equal((await exact.consumer(topic).poll())[0].value, '9007199254740993');
-});
-
-test('integers may all be read as BigInt', options, async () => {
-  const topic = await newTopic(2);
-  const integers = (_, value) => (Number.isInteger(value) ? BigInt(value) : value);
-  const json = { parse: (text) => JSON.parse(text, integers), stringify: JSON.stringify };
-  const exact = new Client(cluster.urls, { json });
-  await exact.producer(topic).publishMany(numbers(0, 20).map((value) => ({ value, key: String(value) })));
-  const consumer = exact.consumer(topic, { group: `g-${topic}`, consumer: 'c', waitMs: 1_000 });
-  const found = [];
-  while (found.length < 20) found.push(...(await consumer.poll()).map((record) => record.value));
-  assert.deepEqual(found.sort((a, b) => Number(a - b)), numbers(0, 20).map(BigInt));
-  await consumer.commit();
-  await consumer.close();
-});
-
 test('an option that is undefined is as none', options, async () => {
   const topic = await newTopic();
   const group = `g-${topic}`;
-  const plain = new Client(cluster.urls, { answerTimeoutMs: undefined, retry: undefined, json: undefined });
+  const plain = new Client(cluster.urls, { answerTimeoutMs: undefined, retry: undefined });
   await plain.producer(topic, { commitTimeoutMs: undefined, acks: undefined }).publishMany(values(0, 5));
   const consumer = plain.consumer(topic, { group, consumer: 'c', autoCommit: undefined, waitMs: 200 });
   assert.equal((await consumer.poll()).length, 5);
@@ -103,7 +78,7 @@ test('an option that is undefined is as none', options, async () => {
 
 test('a value without a form in JSON is refused and the producer goes on', options, async () => {
   const producer = client.producer(await newTopic());
-  for (const bad of [NaN, undefined, 1n]) await assert.rejects(producer.publish(bad), TypeError);
+  for (const bad of [NaN, undefined, Symbol.iterator]) await assert.rejects(producer.publish(bad), TypeError);
   assert.equal((await producer.publish(1)).offset, 0);
 });
 

@@ -59,7 +59,6 @@ test('a value that an option does not take is refused', async () => {
     [() => new Retry('busy', { delay: 5 }), /did you mean delayMs\?/],
     [() => new Client(), /no broker address was given/],
     [() => new Client({ brokers: ['a:1'] }), /no broker address was given/],
-    [() => new Client('a:1', { json: { parse: JSON.parse } }), /parse and stringify/],
   ]);
 });
 
@@ -98,7 +97,10 @@ test('a value without a form in JSON is refused, and it is said what to send', a
     [[1, undefined], /undefined \(element 1\): send null/],
     [{ celsius: NaN }, /NaN \(celsius\): send null or a string/],
     [-Infinity, /-Infinity: send null/],
-    [{ id: 5n }, /the BigInt 5 \(id\): send String\(number\)/],
+    [{ image: Buffer.from([1]) }, /a Buffer \(image\): send bytes as the whole value/],
+    [[Object(NaN)], /a Number \(element 0\): send null or a string/],
+    [Object.assign(new Error('lost'), { code: 7 }), /an Error: send a plain object/],
+    [{ toJSON() {} }, /returns undefined/],
     [() => 1, /the function/],
     [new Point(), /the function x \(x\): send its return value/],
     [new Hidden(), /a Hidden: send a plain object with its data: this one would become {}/],
@@ -121,8 +123,6 @@ test('what has a form in JSON is sent as it was', async () => {
   const values = [new Order(), { note: undefined, n: 1 }, new Date(0), {}, [], Object.create(null), { list: [{}] }, null, [null]];
   for (const value of values) await producer.publish(value);
   assert.deepEqual(broker.log, [{ item: 'book' }, { n: 1 }, '1970-01-01T00:00:00.000Z', {}, [], {}, { list: [{}] }, null, [null]]);
-  await producer.publish({ image: Buffer.from([1]) });
-  assert.deepEqual(broker.log.at(-1), { image: { type: 'Buffer', data: [1] } });
 });
 
 test('a record that was read can be published again', async () => {

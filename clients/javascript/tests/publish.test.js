@@ -11,7 +11,7 @@ const options = { timeout: 10_000 };
 test('a value without a form in JSON is refused before anything is sent', options, async () => {
   const broker = new Stub();
   const producer = broker.client().producer('t');
-  for (const bad of [1n, NaN, undefined]) await assert.rejects(producer.publishMany([{ value: 1 }, { value: bad }]), TypeError);
+  for (const bad of [new Map(), NaN, undefined]) await assert.rejects(producer.publishMany([{ value: 1 }, { value: bad }]), TypeError);
   assert.deepEqual(broker.asked, []);
 });
 

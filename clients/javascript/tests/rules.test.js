@@ -19,7 +19,6 @@ const { EventParser } = await part('events');
 const { Places } = await part('places');
 const { crc32c, fromWire, toWire } = await part('records');
 const { Backoff, ceiling } = await part('retry');
-const { JSON_FORM } = await part('json');
 const { judge, randomId } = await part('transport');
 
 const options = { timeout: 10_000 };
@@ -156,15 +155,15 @@ test('a refusal carries the code and names the fields', () => {
 });
 
 test('values without a form in JSON are refused, bytes have one', () => {
-  assert.throws(() => JSON_FORM.stringify({ value: NaN }), TypeError);
+  assert.throws(() => toWire({ value: NaN }), TypeError);
   assert.throws(() => toWire({ value: undefined }), TypeError);
   for (const value of [new Map([[1, 2]]), { tags: new Set([1]) }, [new ArrayBuffer(1)], Promise.resolve(1)]) {
-    assert.throws(() => JSON_FORM.stringify(toWire({ value })), TypeError);
+    assert.throws(() => toWire({ value }), TypeError);
   }
   const bytes = new Uint8Array([0, 255, 7]);
   const { buffer } = new Uint8Array([1, ...bytes, 1]);
   for (const value of [bytes, bytes.buffer, new DataView(buffer, 1, 3), Buffer.from(bytes)]) {
-    const read = fromWire('t', { partition: 0, offset: 0, ts_ms: 1, key: null, headers: {}, ...toWire({ value }) });
+    const read = fromWire('t', { partition: 0, offset: 0, ts_ms: 1, key: null, headers: {}, ...JSON.parse(toWire({ value })) });
     assert.deepEqual(read.value, bytes);
   }
 });

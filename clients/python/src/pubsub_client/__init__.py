@@ -14,6 +14,7 @@ from .errors import *  # noqa: F403
 from .errors import __all__ as _errors
 from .formats import KeyFormat, ValueFormat
 from .history import History
+from .json_form import JSON_NULL, ExactNumber
 from .producer import AsyncProducer, PartiallyPublished, PartlyPublished, Producer
 from .queues import DeadLetterRecord, JobDetail, OpenJob
 from .records import Delivery, NewRecord, Record, TakenRecord, partition_of_key
@@ -39,7 +40,9 @@ __all__ = [
     "DelayedRecord",
     "Delivery",
     "EndUserToken",
+    "ExactNumber",
     "History",
+    "JSON_NULL",
     "JobDetail",
     "KeyFormat",
     "NewRecord",

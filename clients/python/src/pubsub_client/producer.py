@@ -23,7 +23,7 @@ from .errors import (
     TopicNotFound,
     ValidationFailed,
 )
-from .records import Delivery, NewRecord, partition_of_key
+from .records import Delivery, NewRecord, Record, copy_to_publish, partition_of_key
 from .retry import Backoff
 from .sending import DELAY_MAX, Sending, lacks_deduplication
 from .sequence import RECORDS_MAX, Body, Position, Publish, Sequencer, too_late
@@ -363,7 +363,13 @@ def as_records(records: Iterable[Any]) -> list[NewRecord]:
     if isinstance(records, (str, bytes, bytearray, memoryview, Mapping)) or not isinstance(records, Iterable):
         kind = type(records).__name__
         raise TypeError(f"publish_many was given a single value of type {kind}: pass a list, or use publish")
-    return [record if isinstance(record, NewRecord) else NewRecord(record) for record in records]
+    return [_as_record(record) for record in records]
+
+
+def _as_record(item: object) -> NewRecord:
+    if isinstance(item, Record):
+        return copy_to_publish(item)
+    return item if isinstance(item, NewRecord) else NewRecord(item)
 
 
 class Producer:
@@ -392,7 +398,7 @@ class Producer:
         return run(self._core.publish([record], is_batch=False), self._http)[0]
 
     def publish_many(self, records: Iterable[Any]) -> list[Delivery]:
-        """Publish many records (`NewRecord`, or plain values); the answer has their order.
+        """Publish many records (`NewRecord`, records that were read, or plain values); the answer has their order.
 
         A record with an idempotency key or a delay is sent in a request of its own. Raises PartlyPublished if a request failed
         after another one succeeded.

@@ -139,8 +139,9 @@ def dead_letters(group: str, topic: str, include_redriven: bool, reason: str | N
 
     def read(page: Mapping[str, Any]) -> list[DeadLetterRecord]:
         return [
-            DeadLetterRecord(
-                **vars(Record.of(page["dead_letter_topic"], wire)),
+            DeadLetterRecord.of(
+                page["dead_letter_topic"],
+                wire,
                 reason=wire["reason"],
                 attempts=wire["attempts"],
                 redriven=wire["redriven"],

@@ -6,7 +6,9 @@ import base64
 import threading
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Any, Container, Mapping, Optional, Protocol, Union
+from typing import Any, Container, Mapping, NamedTuple, Optional, Protocol, Self, Union
+
+from .json_form import JSON_NULL, JsonText, from_json, to_json
 
 #: CRC-32C, by bytes.
 _CRC_TABLE: list[int] = []
@@ -19,7 +21,10 @@ for _byte in range(256):
 
 @dataclass(frozen=True)
 class NewRecord:
-    """A record to publish. The value is anything that JSON has a form for, or bytes. Records of one key stay in order."""
+    """A record to publish. The value is anything that JSON has a form for, or bytes. None is a tombstone.
+
+    Records of one key stay in order.
+    """
 
     value: Any
     key: Union[str, bytes, None] = None
@@ -33,7 +38,7 @@ class NewRecord:
 
     def __post_init__(self) -> None:
         if isinstance(self.value, (Record, NewRecord)):
-            raise TypeError(f"the value is a {type(self.value).__name__}: pass its value, key and headers separately")
+            raise TypeError(f"the value is a {type(self.value).__name__}: pass its value, key and headers separately, or use publish_many")
         if self.key is not None and not isinstance(self.key, (str, bytes)):
             raise TypeError(f"key is {self.key!r}: expected bytes or a string, such as str(key)")
         if self.headers is not None and not isinstance(self.headers, Mapping):
@@ -42,7 +47,9 @@ class NewRecord:
     def wire(self) -> dict[str, Any]:
         """Return the record as a broker takes it."""
         wire: dict[str, Any] = {"value": self.value}
-        if isinstance(self.value, (bytes, bytearray, memoryview)):
+        if self.value is JSON_NULL:
+            wire["json_null"] = True
+        elif isinstance(self.value, (bytes, bytearray, memoryview)):
             wire = {"value": base64.b64encode(self.value).decode("ascii"), "value_encoding": "base64"}
         if isinstance(self.key, bytes):
             wire.update(_key_of(self.key))
@@ -53,9 +60,21 @@ class NewRecord:
         return wire
 
 
+class _Origin(NamedTuple):
+    """What is needed to copy or commit a record exactly."""
+
+    #: The JSON that the value was parsed from.
+    value_text: Optional[str] = None
+    #: Changes if the topic is deleted and recreated.
+    topic_id: Optional[str] = None
+
+
 @dataclass(frozen=True)
 class Record:
     """A record as read."""
+
+    # `_origin` is not a field, and not in `vars`: programs compare and serialize records.
+    __slots__ = ("__dict__", "__weakref__", "_origin")
 
     topic: str
     partition: int
@@ -64,38 +83,48 @@ class Record:
     timestamp_ms: int
     #: Bytes if it is not UTF-8, or if the key format is `bytes`.
     key: Union[str, bytes, None]
-    #: As published, unless the topic or the reader has a value format.
+    #: As published, unless the topic or the reader has a value format. None is a tombstone, and `JSON_NULL` the JSON `null`.
     value: Any
     headers: Mapping[str, Any] = field(default_factory=dict)
 
-    @staticmethod
-    def of(topic: str, wire: Mapping[str, Any]) -> "Record":
-        """Read a record as a broker writes it."""
-        return Record(topic, int(wire["partition"]), int(wire["offset"]), int(wire["ts_ms"]), *content_of(wire))
+    @classmethod
+    def of(cls, topic: str, wire: Mapping[str, Any], topic_id: Optional[str] = None, **more: Any) -> Self:
+        """Read a record as a broker writes it. `more` has the fields of a subclass."""
+        record = cls(topic, int(wire["partition"]), int(wire["offset"]), int(wire["ts_ms"]), *content_of(wire), **more)
+        is_parsed = wire.get("value") is not None and not isinstance(record.value, bytes)
+        object.__setattr__(record, "_origin", _Origin(wire.get("value_text") if is_parsed else None, topic_id))
+        return record
+
+    def __getstate__(self) -> dict[str, Any]:
+        return {**vars(self), "_origin": _origin_of(self)}
+
+    def __setstate__(self, state: Mapping[str, Any]) -> None:
+        for name, value in state.items():
+            object.__setattr__(self, name, value)
 
 
-@dataclass(frozen=True)
-class SelectedRecord(Record):
-    """A record that was read through a selector."""
-
-    #: Changes if the topic is deleted and recreated.
-    topic_id: str = field(default="", repr=False)
+def _origin_of(record: Record) -> _Origin:
+    return getattr(record, "_origin", _Origin())
 
 
-def selected_record(wire: Mapping[str, Any], topic_id: str) -> Record:
-    """Read a record that names its topic."""
-    return SelectedRecord(**vars(Record.of(wire["topic"], wire)), topic_id=topic_id)
+def copy_to_publish(record: Record) -> NewRecord:
+    """Return a record that was read as one to publish. Its value keeps its bytes, unless the program has changed it."""
+    text = _origin_of(record).value_text
+    if text is not None and to_json(from_json(text)) == to_json(record.value):
+        return NewRecord(JsonText(text), record.key, record.headers)
+    return NewRecord(record.value, record.key, record.headers)
 
 
 def is_superseded(record: Record, topic_id: Optional[str]) -> bool:
     """Return whether a record's topic was recreated with this id. Committing its offset there would skip records."""
-    return isinstance(record, SelectedRecord) and record.topic_id != topic_id
+    return _origin_of(record).topic_id not in (None, topic_id)
 
 
 def content_of(wire: Mapping[str, Any]) -> tuple[Union[str, bytes, None], Any, Mapping[str, Any]]:
     """Return the key, value and headers of a record in a response."""
     key = _decoded(wire.get("key"), wire.get("key_encoding"))
-    return key, _decoded(wire.get("value"), wire.get("value_encoding")), wire.get("headers") or {}
+    value = JSON_NULL if wire.get("json_null") else _decoded(wire.get("value"), wire.get("value_encoding"))
+    return key, value, wire.get("headers") or {}
 
 
 class Stopping(Protocol):
@@ -117,12 +146,6 @@ class TakenRecord(Record):
     #: How often the record was handed out, this time included.
     attempt: int = 1
 
-    @staticmethod
-    def of(topic: str, wire: Mapping[str, Any]) -> "TakenRecord":
-        """Read a record as a broker writes it."""
-        record = Record.of(topic, wire)
-        return TakenRecord(**vars(record), receipt=str(wire["receipt"]), attempt=int(wire["attempt"]))
-
     @property
     def stopping(self) -> Any:
         """Set by `work` when the worker begins to stop, or when the work timeout expires.
@@ -130,9 +153,6 @@ class TakenRecord(Record):
         A `threading.Event`, or an `asyncio.Event` with `AsyncClient`.
         """
         return getattr(self, "_stopping", None) or threading.Event()
-
-    def __getstate__(self) -> dict[str, Any]:
-        return vars(self)
 
 
 def with_stopping(record: TakenRecord, stopping: Stopping) -> TakenRecord:

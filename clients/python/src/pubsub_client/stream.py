@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import logging
 import time
 from dataclasses import dataclass
@@ -15,9 +14,10 @@ from . import cooldown
 from .errors import UNNAMED, MemberFenced, Refused, TakenOver, TopicNotFound
 from .events import EventParser, Message
 from .ids import listed_id
+from .json_form import from_json, with_value_texts
 from .member import Member, log_start
 from .options import StreamSettings, start_for_brokers
-from .records import Record, is_superseded, place_of, selected_record
+from .records import Record, is_superseded, place_of
 from .selection import FILTERS, SELECTORS, Texts, is_selector, topic_text
 from .session import keeping, leave
 from .steps import NETWORK_ERRORS, Answer, Outcome, Pause, Steps, Try, lost, run, run_async
@@ -148,7 +148,7 @@ class StreamCore:
         if not message.data:
             return None
         try:
-            data = json.loads(message.data)
+            data = from_json(with_value_texts(message.data))
         except ValueError:
             return None
         if not isinstance(data, dict):
@@ -177,7 +177,7 @@ class StreamCore:
 
         if self._is_selector:
             self._note_topic_id(topic, data["topic_id"])
-        record = selected_record(data, data["topic_id"]) if self._is_selector else Record.of(topic, data)
+        record = Record.of(topic, data, data.get("topic_id"))
         if self._is_minimal and message.id is None and self.last_event_id:
             self.last_event_id += f"~{record.partition}:{record.offset}~{record.timestamp_ms}"
         if self._member.name is not None:

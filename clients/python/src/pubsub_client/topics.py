@@ -25,7 +25,7 @@ from .errors import (
 )
 from .member import Member
 from .options import WAIT_MAX, ConsumerSettings, start_for_brokers
-from .records import Record, is_superseded, place_of, selected_record
+from .records import Record, is_superseded, place_of
 from .selection import SELECTORS
 from .session import LEAVE_PATIENCE, Heartbeats, leave
 from .steps import Steps
@@ -190,7 +190,7 @@ class TopicsCore:
         self._is_epoch_stale = False
 
         # After a rewind, brokers also return the records that are finished but not committed.
-        records = (selected_record(wire, topics[wire["topic"]]["topic_id"]) for wire in polled["records"])
+        records = (Record.of(wire["topic"], wire, topics[wire["topic"]]["topic_id"]) for wire in polled["records"])
         self._waiting.extend(record for record in records if record.offset > self._finished.get((record.topic, record.partition), -1))
 
     def _is_due(self, at: _Partition, offset: int, topic: Mapping[str, Any] | None) -> bool:

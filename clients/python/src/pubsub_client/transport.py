@@ -34,7 +34,7 @@ from .errors import (
 )
 from .formats import KeyFormat, ValueFormat, format_fields
 from .identity import CLUSTER_HEADER
-from .json_form import to_json
+from .json_form import from_json, to_json, with_value_texts
 from .retry import Backoff, RetryPolicy
 from .selection import FILTERS
 from .steps import Answer, Lost, Pause, Steps, Try, send
@@ -108,6 +108,8 @@ class Request:
     bounded: bool = False
     #: A feature that the request needs and that older brokers lack. Such brokers are passed over.
     feature: Optional[str] = None
+    #: Whether the response holds records.
+    has_records: bool = False
 
 
 @dataclass(frozen=True)
@@ -120,11 +122,13 @@ class Reply:
     retries: int
     #: How many of them may have been carried out all the same.
     unknown_tries: int
+    has_records: bool = False
 
     def json(self) -> Any:
         """Return the body; raise MalformedAnswer if it is no JSON."""
         try:
-            return json.loads(self.answer.body)
+            text = self.answer.body.decode()
+            return from_json(with_value_texts(text) if self.has_records else text)
         except ValueError as error:
             raise MalformedAnswer(self.broker, str(error)) from error
 
@@ -246,7 +250,8 @@ class Transport:
         return reading
 
     def formatted(self, request: Request) -> Request:
-        """Add the reader's formats to a request that returns records."""
+        """Mark a request as one that returns records, and add the reader's formats."""
+        request = replace(request, has_records=True)
         if not self._formats:
             return request
         if isinstance(request.body, Mapping):
@@ -330,7 +335,7 @@ class Transport:
             result = yield from self._attempt(broker, request, request_id)
             if isinstance(result, Answer):
                 self.book.succeeded(broker)
-                return Reply(broker, result, tries, unknown_tries)
+                return Reply(broker, result, tries, unknown_tries, request.has_records)
             tries += 1
             if result.is_outdated:
                 outdated += 1

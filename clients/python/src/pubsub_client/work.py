@@ -223,7 +223,8 @@ class Work:
         if not answer["records"] and time.monotonic() - asked < wait / 2:
             # A broker that is stopping lets go of its workers.
             yield from self.transport.pass_over(reply.broker)
-        return [TakenRecord.of(answer["topic"] if self._is_selector else self.topic, wire) for wire in answer["records"]]
+        topic = answer["topic"] if self._is_selector and answer["records"] else self.topic
+        return [TakenRecord.of(topic, wire, receipt=str(wire["receipt"]), attempt=int(wire["attempt"])) for wire in answer["records"]]
 
     def ack(self, said: Verdict, patience: Optional[float] = None) -> Steps[None]:
         """Report results. ReceiptExpired is raised only after all topics have got theirs."""
