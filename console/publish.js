@@ -7,11 +7,14 @@ import { clock } from './format.js';
 import { isJson } from './json.js';
 import { whyReadOnly } from './mirror.js';
 
+const EXPECTED = { json: 'JSON.', text: 'Any text.', either: 'JSON, or any text.' };
+
 /** @param {Topic} topic */
-export function publisher({ name, partition_count: partitions }) {
+export function publisher({ name, partition_count: partitions, config }) {
   const value = h('textarea', { name: 'value', rows: 6, placeholder: '{"n": 1}', spellcheck: 'false' });
   const headers = h('textarea', { name: 'headers', rows: 2, placeholder: 'source: console', spellcheck: 'false' });
-  const hint = h('span', 'JSON, or any text.');
+  const hint = h('span', EXPECTED[kindOf(config)]);
+  const tombstone = input('tombstone', { type: 'checkbox', onchange: () => (value.disabled = !value.disabled) });
   const more = [labelled('Headers', headers, 'One per line.'), labelled('Partition', input('partition', { type: 'number', min: 0, max: partitions - 1, placeholder: 'by key, or round-robin' }))];
   const delay = labelled('Delay (seconds)', input('delay', { type: 'number', min: 0, step: 'any', placeholder: 'none' }));
   const made = form(
@@ -23,9 +26,9 @@ export function publisher({ name, partition_count: partitions }) {
         if (!name) throw new Error(`Expected a header as “name: value”, got “${line}”.`);
         return [name, text];
       });
-      // JSON goes out as it was typed: to read it here would round its numbers.
-      const written = isJson(value.value) ? value.value : JSON.stringify(value.value);
-      const rest = JSON.stringify({ key: given('key') || null, headers: Object.fromEntries(pairs) }).slice(1);
+      const written = given('tombstone') ? 'null' : asJson(value.value, kindOf(config));
+      const isJsonNull = !given('tombstone') && written.trim() === 'null';
+      const rest = JSON.stringify({ key: given('key') || null, headers: Object.fromEntries(pairs), ...(isJsonNull && { json_null: true }) }).slice(1);
       const ms = Math.round(Number(given('delay')) * 1_000);
       const query = new URLSearchParams({ ...(given('partition') && { partition: given('partition') }), ...(ms && { delay_ms: String(ms) }) });
       const { partition, offset, due_ms: due } = await change('POST', `topics/${name}/publish?${query}`, `{"value":${written},${rest}`);
@@ -33,19 +36,41 @@ export function publisher({ name, partition_count: partitions }) {
     },
     labelled('Value', value, hint),
     labelled('Key', input('key', { placeholder: 'none' })),
+    h('label.check', tombstone, 'Tombstone: a deletion, in a compacted topic'),
     delay,
     h('details', h('summary', 'Headers, partition'), ...more),
   );
-  value.addEventListener('input', () => say(hint, isJson(value.value) ? 'Sent as JSON.' : 'Sent as text.'));
+  value.addEventListener('input', () => say(hint, describe(value.value, kindOf(config))));
   const [reason, fields] = [h('p.quiet'), h('fieldset', made)];
   return {
     // On a narrow page it would be in the way.
     element: h('details.aside', { open: innerWidth > 860 }, h('summary', 'Publish'), reason, fields),
     /** Disables the form while the topic is read-only. @param {Topic} seen */
     show(seen) {
+      config = seen.config;
       const why = whyReadOnly(seen.mirror);
       say(reason, why);
       [reason.hidden, fields.disabled] = [!why, Boolean(why)];
     },
   };
+}
+
+/** Returns what a topic's values are. @param {Topic['config']} config @returns {keyof typeof EXPECTED} */
+function kindOf({ value_format: format, validation }) {
+  if (format === 'text' || format === 'bytes') return 'text';
+  return format === 'json' || validation === 'enforce' ? 'json' : 'either';
+}
+
+/** Returns what was typed as the JSON of a record's value. @param {string} typed @param {keyof typeof EXPECTED} kind */
+function asJson(typed, kind) {
+  // JSON goes out as it was typed: to read it here would round its numbers.
+  if (kind !== 'text' && isJson(typed)) return typed;
+  if (kind === 'json') throw new Error('The value is not valid JSON, which this topic requires. A string needs double quotes.');
+  return JSON.stringify(typed);
+}
+
+/** @param {string} typed @param {keyof typeof EXPECTED} kind */
+function describe(typed, kind) {
+  if (kind !== 'text' && isJson(typed)) return 'Sent as JSON.';
+  return kind === 'json' ? 'Not valid JSON yet.' : 'Sent as text.';
 }

@@ -117,6 +117,49 @@ test('a tombstone differs from null, and JSON is copied and searched as it was s
   await sees(page, 'Finished: 1 matching record.');
 });
 
+/** @param {Page} page @param {string} value @param {string} outcome */
+async function publish(page, value, outcome) {
+  await page.getByLabel('Value').fill(value);
+  await press(page, 'Publish');
+  await sees(page, outcome);
+}
+
+/** Returns the values as a Kafka consumer gets them. @param {string} topic */
+async function stored(topic) {
+  /** @type {{ records: { value: string | null }[] }} */
+  const { records } = JSON.parse(await call(`topics/${topic}/records?value_format=bytes`));
+  return records.map(({ value }) => value && atob(value));
+}
+
+test('a typed null is a value, and only the checkbox deletes a key', async () => {
+  await create({ name: 'flags', compact: true }, []);
+  const page = await open('topics/flags');
+  await page.locator('[name="key"]').fill('a');
+  await publish(page, ' null\n', 'Stored at 0:0.');
+  await page.getByLabel('Tombstone').check();
+  await press(page, 'Publish');
+  await sees(page, 'Stored at 0:1.');
+  assert.deepEqual(await stored('flags'), ['null', null]);
+});
+
+test('malformed JSON is refused where JSON is expected', async () => {
+  for (const settings of [{ name: 'declared', value_format: 'json' }, { name: 'enforcing', value_format: 'json', validation: 'enforce' }]) {
+    await create(settings, []);
+    const page = await open(`topics/${settings.name}`);
+    await publish(page, '{"id": 1,}', 'The value is not valid JSON');
+    await publish(page, '{"id": 1234567890123456789}', 'Stored at 0:0.');
+    assert.deepEqual(await stored(settings.name), ['{"id": 1234567890123456789}']);
+  }
+});
+
+test('a text topic gets the text as it was typed', async () => {
+  await create({ name: 'lines', value_format: 'text' }, []);
+  const page = await open('topics/lines');
+  const lines = ['"Smith"', 'null', ' 12 '];
+  for (const [offset, line] of lines.entries()) await publish(page, line, `Stored at 0:${offset}.`);
+  assert.deepEqual(await stored('lines'), lines);
+});
+
 test('a schema is set and edited without rounding its numbers, and a publish shows what it rejects', async () => {
   await create({ name: 'orders' }, []);
   const page = await open('topics/orders/settings');
