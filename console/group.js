@@ -24,12 +24,13 @@ export function group(main, signal, place) {
   const moved = {};
 
   /** @param {Position} position @param {Group} group */
-  function state({ topic, partition, committed, lag, consumer_id: reader, stuck }, { assignment: how, work }) {
+  function state({ topic, partition, committed, lag, missed, consumer_id: reader, stuck }, { assignment: how, work }) {
     const last = (moved[`${topic}/${partition}`] ??= { to: committed, at: Date.now() });
     const paused = work?.some((on) => on.topic === topic && on.paused);
     if (last.to !== committed || paused) Object.assign(last, { to: committed, at: Date.now() });
     const quiet = Date.now() - last.at;
     if (lag === null) return { text: 'leader unreachable', kind: 'bad' };
+    if (missed) return { text: `missed ${counted(missed, 'offset')}, deleted by retention or a purge`, kind: 'bad' };
     if (paused) return PAUSED;
     if (stuck) return how?.rebalancing ? REBALANCING : { text: 'stuck: no consumer', kind: 'bad' };
     if (lag && quiet > STUCK_MS) return { text: `stuck: no progress by ${reader ?? 'workers'} for ${duration(quiet)}`, kind: 'bad' };
@@ -56,7 +57,7 @@ export function group(main, signal, place) {
     actions.hidden = !may.manage;
     const [lag, how] = [lagOf(seen), seen.assignment];
     const kind = how?.client_side ? ` · client-side assignment (${how.protocol_type}/${how.assignor})` : how?.consumer_protocol ? ' · consumer protocol (KIP-848)' : '';
-    say(about, `${activity(seen)} · lag ${count(lag)}${kind}`);
+    say(about, `${activity(seen)} · lag ${Number.isNaN(lag) ? 'unknown' : count(lag)}${kind}`);
     put(trend, history(name, lag));
     const content = await queue.show(seen, since);
     stored.show(content ? [] : (seen.selectors ?? []));

@@ -211,6 +211,8 @@ type Position = {
   next_offset: number;
   high_watermark: number | null;
   lag: number | null;
+  /** Offsets that were deleted before the group read them. */
+  missed?: number;
   consumer_id: string | null;
   stuck: boolean;
 };

@@ -4,7 +4,8 @@
 // records come in order of offset and none comes twice in one session. What is kept beyond a session is only what was committed.
 
 import { TakenOver, UNNAMED, Unavailable, refusedWith } from './errors.js';
-import { FILTER, FLAG, FORMATS, MILLISECONDS, START, TEXT, WHOLE } from './options.js';
+import { reportGap } from './gaps.js';
+import { FILTER, FLAG, FORMATS, FUNCTION, MILLISECONDS, START, TEXT, WHOLE } from './options.js';
 import { checked, filterQuery, formatFields, isSelector, placeOf, refuseNamedFilter, segment } from './options.js';
 import { Places } from './places.js';
 import { unlessEnding } from './process.js';
@@ -34,6 +35,7 @@ import { spansOf } from './tracing.js';
  * @property {number} [preferReplica] Broker that records should come from, if it holds the partition.
  * @property {number} [workTimeoutMs] Longest work on records that were handed out, with a group: partitions are kept for so long (5
  *   minutes by default), and then others may take them.
+ * @property {(gap: import('./gaps.js').Gap) => void} [onGap] Called if records were missed. By default, that is logged.
  */
 
 /** @typedef {ReadOptions & import('./options.js').FilterOptions & import('./options.js').FormatOptions} ConsumerOptions */
@@ -49,6 +51,7 @@ const OPTIONS = {
   standby: FLAG,
   preferReplica: WHOLE,
   workTimeoutMs: MILLISECONDS,
+  onGap: FUNCTION,
   ...FILTER,
   ...FORMATS,
 };
@@ -63,8 +66,8 @@ const LOOK_EVERY_MS = 10_000;
 /** Brokers that lag behind may not know a topic or an offset yet: so many refusals are taken for that. */
 const REFUSALS_MIN = 3;
 const STALE = ['TOPIC_NOT_FOUND', 'PARTITION_NOT_FOUND', 'OFFSET_OUT_OF_RANGE'];
-/** A partition is another's by now, or its records are not there any more: others can be committed all the same. */
-const NOT_COMMITTED = ['MEMBER_FENCED', 'OFFSET_OUT_OF_RANGE'];
+/** A partition is another's by now, or its records or its topic are gone: others can be committed all the same. */
+const NOT_COMMITTED = ['MEMBER_FENCED', 'OFFSET_OUT_OF_RANGE', 'TOPIC_NOT_FOUND'];
 
 /**
  * Reads a topic, or the topics of a selector: `for await (const record of consumer)`, or `poll`, one at a time: asking for more says that
@@ -210,7 +213,7 @@ export class Consumer {
 
     if (!record) this.#places.finish();
     const due = named || this.#places.due();
-    const refusals = await this.#commitEach(due);
+    const refusals = await this.#commitEach(due, record && this.#places.topicIdOf(record));
     for (const [partition, { code }] of refusals) {
       // A record that the caller named may never have been there.
       if (!record || code === 'MEMBER_FENCED') this.#places.refused(partition);
@@ -290,25 +293,27 @@ export class Consumer {
   /**
    * Commits wherever this consumer may; returns why it may not elsewhere.
    * @param {number[][]} due
+   * @param {string} [topicId]
    */
-  async #commitEach(due) {
+  async #commitEach(due, topicId) {
     /** @type {Map<number, import('./errors.js').Refused>} */
     const refusals = new Map();
     for (const [partition, offset] of due) {
       try {
-        await this.#commitTo(partition, offset);
+        await this.#commitTo(partition, offset, topicId);
       } catch (error) {
         if (!refusedWith(error, NOT_COMMITTED)) throw error;
         refusals.set(partition, error);
+        this.#outdated ||= error.code === 'TOPIC_NOT_FOUND';
       }
     }
     return refusals;
   }
 
   /** @param {number} partition @param {number} offset */
-  async #commitTo(partition, offset) {
+  async #commitTo(partition, offset, topic_id = this.#places.readTopicId) {
     this.#places.committing(partition, offset);
-    const answer = await this.#member.ask('/commit', { partition, offset });
+    const answer = await this.#member.ask('/commit', { topic_id, partition, offset });
     this.#places.committed(partition, Math.max(Number(answer.committed), offset));
   }
 
@@ -380,6 +385,13 @@ export class Consumer {
       const reply = await this.#member.send(this.#request(cursors, wait));
       this.#refusals = 0;
       const body = this.#transport.parseRecords(reply);
+      if (this.#places.isForeign(body)) {
+        // The offsets that were asked for are those of an earlier topic.
+        this.#outdated = true;
+        return;
+      }
+
+      for (const gap of body.gaps ?? []) reportGap(this.#transport, gap, this.#topic, this.#options);
       // A partition that was just assigned is read once its start is known.
       this.#outdated = !this.#places.take(cursors, body);
       if (body.records.length > 0 || performance.now() - asked >= wait / 2) return;
@@ -434,6 +446,8 @@ export class Consumer {
       this.#refusals = 0;
       throw error;
     }
+    // The topic may have been recreated with fewer records, which subscribing again shows.
+    this.#outdated ||= error.code === 'OFFSET_OUT_OF_RANGE';
     await this.#transport.passOver(error.broker, this.#abort.signal);
   }
 
@@ -522,7 +536,8 @@ export class Consumer {
   async #lookUp(partition, from, signal) {
     const path = `/topics/${encodeURIComponent(this.#topic)}/records`;
     const query = { partition, from, max_records: 1, wait_ms: 0 };
-    const { records, high_watermark: end } = await this.#transport.json({ method: 'GET', path, query, signal });
+    const { records, high_watermark: end, topic_id: topicId } = await this.#transport.json({ method: 'GET', path, query, signal });
+    this.#places.readTopicId = topicId;
     return Number(records?.[0]?.offset ?? end);
   }
 }

@@ -60,7 +60,7 @@ export * as default from './index.js';
  * @typedef {import('./consumer.js').ConsumerOptions} ConsumerOptions
  * @typedef {import('./stream.js').StreamOptions} StreamOptions
  * @typedef {import('./stream.js').StreamState} StreamState
- * @typedef {import('./stream.js').Gap} Gap
+ * @typedef {import('./gaps.js').Gap} Gap
  * @typedef {import('./history.js').HistoryOptions} HistoryOptions
  * @typedef {import('./worker.js').WorkOptions} WorkOptions
  * @typedef {import('./work.js').Verdict} Verdict

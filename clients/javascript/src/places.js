@@ -39,6 +39,10 @@ export class Places {
   #grouped;
   /** @type {string | undefined} */
   #topicId;
+  /** The topic id in the last read. Commits name it, so that they cannot reach a new topic with the same name. @type {string | undefined} */
+  readTopicId;
+  /** The same for each record. @type {WeakMap<object, string>} */
+  #sources = new WeakMap();
   /** @type {Map<number, Place>} */
   #places = new Map();
   /** @type {ConsumedRecord[]} */
@@ -75,8 +79,19 @@ export class Places {
       this.#places.clear();
       this.#waiting = [];
       this.#start = 'committed';
+      this.readTopicId = undefined;
     }
     return other;
+  }
+
+  /** Whether a read came from another topic than the one that the places belong to. @param {{ topic_id?: string }} body */
+  isForeign({ topic_id: id }) {
+    return id !== undefined && id !== this.#topicId;
+  }
+
+  /** Returns the id of the topic that a record was read from, if brokers reported it. @param {object} record */
+  topicIdOf(record) {
+    return this.#sources.get(record);
   }
 
   /**
@@ -145,12 +160,14 @@ export class Places {
     const places = [...this.#places];
     const current = new Map(places.filter(([partition, { next }]) => cursors.get(partition) === next));
     let expected = true;
+    this.readTopicId = body.topic_id;
     for (const wire of body.records) {
       const record = fromWire(this.#topic, wire);
       const place = current.get(record.partition);
       if (place && record.offset >= place.next) {
         place.next = record.offset + 1;
         this.#waiting.push(record);
+        this.#sources.set(record, body.topic_id);
       }
       expected &&= cursors.has(record.partition);
     }

@@ -2,6 +2,7 @@
 // position, the records of the last poll, and what is left to commit.
 
 import { refusedWith } from './errors.js';
+import { isRewound, reportGap } from './gaps.js';
 import { filterQuery, formatFields, fromText, topicOf } from './options.js';
 import { fromWire } from './records.js';
 
@@ -71,12 +72,22 @@ export class SelectedTopics {
       const sentAt = performance.now();
       const waitMs = before === undefined ? 0 : Math.max(end - sentAt, 0);
       const reply = await this.#member.send(this.#request(waitMs, signal));
-      this.#accept(this.#transport.parseRecords(reply));
+      const polled = this.#transport.parseRecords(reply);
+      for (const gap of polled.gaps ?? []) this.#noteGap(gap);
+      this.#accept(polled);
 
       // A broker that is stopping responds at once, without progress.
       const isEarly = performance.now() - sentAt < waitMs / 2;
       if (isEarly && this.waiting === 0 && this.#position === before) await this.#transport.passOver(reply.broker, signal);
     } while (this.waiting === 0 && performance.now() < end);
+  }
+
+  /** @param {import('./gaps.js').Gap} gap */
+  #noteGap(gap) {
+    for (const [key, { topic }] of this.#finished) {
+      if (isRewound(gap) && topic === gap.topic) this.#finished.delete(key);
+    }
+    reportGap(this.#transport, gap, this.#selector, this.#options);
   }
 
   /** @param {number} waitMs @param {AbortSignal} signal */

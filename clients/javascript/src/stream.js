@@ -2,7 +2,7 @@
 
 import { OutcomeUnknown, TakenOver, UNNAMED, Unavailable, refusal, refusedWith } from './errors.js';
 import { EventParser } from './events.js';
-import { listedId } from './ids.js';
+import { isRewound, reportGap } from './gaps.js';
 import { parse, withValueTexts } from './json.js';
 import { FILTER, FORMATS, FUNCTION, START, TEXT, WHOLE } from './options.js';
 import { checked, filterQuery, formatFields, fromText, isSelector, oneOf, placeOf, refuseNamedFilter, segment, topicOf } from './options.js';
@@ -36,7 +36,7 @@ import { judge } from './transport.js';
 
 /** @typedef {FollowOptions & import('./options.js').FilterOptions & import('./options.js').FormatOptions} StreamOptions */
 /** @typedef {'connecting' | 'open' | 'reconnecting' | 'closed'} StreamState */
-/** `topic` is null if a selector's stream cannot tell which topic it has lost. @typedef {{ topic: string | null, reason: string }} Gap */
+/** @typedef {import('./gaps.js').Gap} Gap */
 /** @typedef {{ topic: string, topic_id?: string, partition: number, offset: number }} Position */
 
 /**
@@ -84,7 +84,7 @@ export class Stream {
   #hasSelector;
   /** With a selector, the member's epoch in each topic. @type {Map<string, number>} */
   #epochs = new Map();
-  /** With a selector, the topic id in the last record of each topic. @type {Map<string, string>} */
+  /** The topic id in the last record of each topic. @type {Map<string, string>} */
   #topicIds = new Map();
   /** A record is committed in the topic that it came from, never in a new one with the same name. @type {WeakMap<object, string>} */
   #sources = new WeakMap();
@@ -109,8 +109,8 @@ export class Stream {
   /** The same for records that the caller has finished, with automatic commits. @type {Map<string, Position>} */
   #finished = new Map();
   #committedAt = performance.now();
-  /** Partitions that a commit was refused of: what is not committed there is read again. @type {Map<string, Position>} */
-  #fenced = new Map();
+  /** Partitions that a commit was refused of: what is not committed there is read again. @type {Set<string>} */
+  #fenced = new Set();
 
   /**
    * Made by `Client.stream`.
@@ -129,12 +129,12 @@ export class Stream {
     this.#lastEventId = this.#options.lastEventId;
   }
 
-  /** Where the stream stands: what `lastEventId` takes another one from there, at any broker. */
+  /** Where the stream stands, as an opaque id. Pass it as `lastEventId` to continue from there, at any broker. */
   get lastEventId() {
-    return listedId(this.#lastEventId);
+    return this.#lastEventId;
   }
 
-  /** Like `lastEventId`, but opaque. After a loop over the records, it also detects an unclean election or restored volumes. */
+  /** An alias of `lastEventId`. */
   get shortEventId() {
     return this.#lastEventId;
   }
@@ -277,7 +277,7 @@ export class Stream {
 
   /**
    * Commits everything that was handed out of the partitions that this stream still reads, or one partition
-   * up to a record; for `commit: 'manual'`. Throws `MEMBER_FENCED` when a partition has another consumer by
+   * up to a record. Throws `MEMBER_FENCED` when a partition has another consumer by
    * now: nothing was committed there, and what was not before is read again, there or here. The other partitions
    * are committed all the same. Throws a TypeError without a name.
    * @param {{ topic?: string, partition: number, offset: number }} [record] With a selector, it needs its `topic`.
@@ -297,8 +297,8 @@ export class Stream {
         const key = keyOf(position);
         this.#handed.delete(key);
         this.#finished.delete(key);
-        this.#fenced.set(key, position);
-        this.#setEventId(this.#lastEventId);
+        this.#fenced.add(key);
+        this.#lastEventId = undefined;
       }
     }
     if (refusal) throw refusal;
@@ -307,9 +307,7 @@ export class Stream {
   /** @param {{ topic?: string, partition: number, offset: number }} record @returns {Position} */
   #positionOf(record) {
     const [partition, offset] = placeOf(record);
-    if (!this.#hasSelector) return { topic: this.#topic, partition, offset };
-
-    const topic = topicOf(record);
+    const topic = this.#hasSelector ? topicOf(record) : this.#topic;
     return { topic, topic_id: this.#sources.get(record) ?? this.#topicIds.get(topic), partition, offset };
   }
 
@@ -319,8 +317,8 @@ export class Stream {
     try {
       await this.#member.ask('/commit', { ...position, ...epoch });
     } catch (error) {
-      // A deleted topic has no offsets to keep, and the selector's other topics are still read.
-      if (!this.#hasSelector || !refusedWith(error, ['TOPIC_NOT_FOUND'])) throw error;
+      // A deleted topic has no offsets to keep. The stream itself reports the deletion.
+      if (!refusedWith(error, ['TOPIC_NOT_FOUND'])) throw error;
     }
 
     const key = keyOf(position);
@@ -328,13 +326,6 @@ export class Stream {
       const pending = uncommitted.get(key);
       if (pending && pending.topic_id === position.topic_id && pending.offset <= position.offset) uncommitted.delete(key);
     }
-  }
-
-  /** Keeps an event's id, except that fenced partitions resume at their committed offsets. @param {string | undefined} id */
-  #setEventId(id) {
-    const fenced = new Set(Array.from(this.#fenced.values(), ({ partition }) => Number(partition)));
-    // A selector's id is opaque, so it is dropped as a whole.
-    this.#lastEventId = this.#hasSelector && fenced.size > 0 ? undefined : without(id || undefined, fenced);
   }
 
   /** Counts every record that was handed out as finished: the caller asks for more. */
@@ -372,6 +363,7 @@ export class Stream {
   }
 
   async #close() {
+    if (this.#options.commit !== 'manual') this.#moveBeforeUnfinished();
     try {
       await this.#commitFinished();
     } catch (error) {
@@ -379,6 +371,14 @@ export class Stream {
       if (!(error instanceof TakenOver || error instanceof Unavailable || error instanceof OutcomeUnknown)) throw error;
     } finally {
       await this.#member.leave();
+    }
+  }
+
+  /** Lets a stream that continues from `lastEventId` read the unfinished record again. A selector's id can only be dropped. */
+  #moveBeforeUnfinished() {
+    for (const [key, { partition, offset }] of this.#handed) {
+      if (this.#finished.get(key)?.offset === offset) continue;
+      this.#lastEventId = this.#hasSelector || !this.#lastEventId ? undefined : `${this.#lastEventId}~${partition}:${offset - 1}`;
     }
   }
 
@@ -436,7 +436,8 @@ export class Stream {
   #take(message) {
     // A broker that refuses a browser's stream sends only an error, and one that stops only a delay.
     if (message.id !== undefined || (message.data !== '' && message.event !== 'error')) this.#enter('open');
-    if (message.id !== undefined) this.#setEventId(message.id);
+    // Without an id, the stream resumes at its committed offsets. Brokers send an empty one if the position has outgrown it.
+    if (message.id !== undefined) this.#lastEventId = message.id && this.#fenced.size === 0 ? message.id : undefined;
     if (message.retryMs !== undefined) this.#waitMs = message.retryMs;
     if (message.data === '') return undefined;
     let data;
@@ -459,7 +460,7 @@ export class Stream {
       return undefined;
     }
 
-    if (kind === 'gap') this.#reportGap(data);
+    if (kind === 'gap') this.#noteGap(data);
     if (kind !== 'record') {
       if (this.#hasSelector) this.#noteTopicStatus(kind, data);
       else this.#noteStatus(kind, data);
@@ -470,19 +471,16 @@ export class Stream {
     if (this.#isMinimal && message.id === undefined && this.#lastEventId) {
       this.#lastEventId += `~${data.partition}:${data.offset}~${data.ts_ms}`;
     }
-    if (this.#hasSelector && this.#member.isNamed) this.#noteSource(record, data.topic_id);
+    if (data.topic_id !== undefined && this.#member.isNamed) this.#noteSource(record, data.topic_id);
     if (this.#member.isNamed) this.#handed.set(keyOf(record), this.#positionOf(record));
     spansOf(this.#transport, record.topic, this.#options.group)?.receive([record]);
     return { kind, data, id: message.id, record };
   }
 
   /** @param {Gap} gap */
-  #reportGap(gap) {
-    if (this.#options.onGap) return this.#options.onGap(gap);
-
-    const { cooldown, settings } = this.#transport;
-    const message = `pubsub: the stream of ${gap.topic ?? this.#topic} may have missed records (${gap.reason})`;
-    if (cooldown.isDue([message])) settings.log(message);
+  #noteGap(gap) {
+    if (isRewound(gap)) this.#forget(gap.topic ?? this.#topic, []);
+    reportGap(this.#transport, gap, this.#topic, this.#options);
   }
 
   /**
@@ -570,20 +568,6 @@ function remember(byTopic, topic, value) {
 /** @param {{ topic: string, partition: number }} position */
 function keyOf({ topic, partition }) {
   return `${topic}/${partition}`;
-}
-
-/**
- * Takes partitions out of an event's id, `partition:offset,…@topic`: who comes back with it begins there behind what is committed.
- * Returns undefined if no partition is left.
- * @param {string | undefined} eventId
- * @param {Set<number>} partitions
- */
-function without(eventId, partitions) {
-  if (eventId === undefined || partitions.size === 0) return eventId;
-  const [places, topic] = eventId.split('@');
-  const left = places.split(',').filter((place) => !partitions.has(Number(place.split(':')[0])));
-  if (left.length === 0) return undefined;
-  return topic === undefined ? left.join() : `${left.join()}@${topic}`;
 }
 
 /**

@@ -1,6 +1,7 @@
 // Single records of a topic that the workers of a group share: taking them, and saying what became of them.
 
 import { OutcomeUnknown, Refused, keepName } from './errors.js';
+import { reportGap } from './gaps.js';
 import { FLAG, FORMATS, MILLISECONDS, TEXT, WHOLE, checked, formatFields, isSelector, segment, shown } from './options.js';
 import { fromTaken } from './records.js';
 
@@ -245,9 +246,10 @@ export class Work {
     await this.transport.learn();
     const asked = performance.now();
     const reply = await this.#ask('/take', { ...body, ...formatFields(options) }, { patienceMs: waitMs + ANSWER_SLACK_MS, deadlineMs });
-    const { records, refused = [], warnings = [], blocked, ack_wait_ms: ackWaitMs } = this.transport.parseRecords(reply);
+    const { records, refused = [], warnings = [], gaps = [], blocked, ack_wait_ms: ackWaitMs } = this.transport.parseRecords(reply);
     this.ackWaitMs = Number(ackWaitMs);
     this.sayExpired(refused);
+    for (const gap of gaps) reportGap(this.transport, gap, this.topic, { group: this.group });
     if (blocked) this.#logBlocked(blocked);
     for (const warning of warnings) this.logRepeated(warning, warning);
     if (records.length === 0 && performance.now() - asked < waitMs / 2) {

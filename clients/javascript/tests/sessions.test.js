@@ -192,7 +192,7 @@ test('a stream that reconnects reads again what was refused to be committed', op
     if (offset === 6) break;
     if (offset === 1 || offset === 4) await assert.rejects(stream.commit(), { code: 'MEMBER_FENCED' });
   }
-  assert.deepEqual(ids, [undefined, '1:7@a1', '0:3,1:7@a1', '0:5,1:7@a1'], 'a partition that came back counts again');
+  assert.deepEqual(ids, [undefined, undefined, '0:3,1:7@a1', '0:5,1:7@a1'], 'a partition that came back counts again');
 });
 
 test('a stream that reconnects says again where to begin', options, async () => {

@@ -44,13 +44,34 @@ test('records come as they are published, and a stream is resumed anywhere', opt
   const stream = new Client(cluster.url(1)).stream(topic);
   const first = await take(stream, 7);
   const { lastEventId } = stream;
-  assert.match(lastEventId, /^0:-?\d+,1:-?\d+/);
   // The same stream goes on behind its last event.
   const second = await take(stream, 3);
   await stream.close();
   const again = new Client(cluster.url(2)).stream(topic, { lastEventId });
   assert.deepEqual(sorted([...first, ...(await take(again, 13))]), numbers(20), 'another broker goes on behind the event');
   assert.equal(new Set([...first, ...second]).size, 10);
+});
+
+test('the id of a closed stream leads to its unfinished record', options, async () => {
+  const topic = await newTopic(1);
+  await client.producer(topic).publishMany(keyed(5));
+  const stream = client.stream(topic, { consumer: 'c' });
+  assert.deepEqual(await take(stream, 3), [0, 1, 2]);
+  await stream.close();
+
+  const resumed = client.stream(topic, { consumer: 'c', lastEventId: stream.lastEventId });
+  assert.deepEqual(await take(resumed, 1), [2]);
+  await resumed.close();
+});
+
+test('a poll after closing does not commit the unfinished batch', options, async () => {
+  const topic = await newTopic(1);
+  await client.producer(topic).publishMany(keyed(5));
+  const consumer = client.consumer(topic, { consumer: 'c' });
+  await consumer.poll();
+  await consumer.close();
+  await assert.rejects(consumer.poll(), { name: 'AbortError' });
+  assert.equal((await client.consumer(topic, { consumer: 'c', waitMs: 1_000 }).poll()).length, 5);
 });
 
 test('a stream survives its broker without a gap or a repeated record', options, async () => {

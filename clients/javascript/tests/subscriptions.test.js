@@ -213,12 +213,12 @@ test('a history pages back, and a stream continues it exactly across loops', opt
       if (next === end) break;
     }
   }
-  assert.deepEqual(stream.lastEventId.match(/(?<=:)-?\d+/g).sort(), ['-1', '-1', '-1', '124']);
   await stream.close();
 
   await send(125, 1);
-  assert.match(stream.shortEventId, /^p.*~\d{13}$/);
-  for await (const { value } of client.stream(topic, { lastEventId: stream.shortEventId })) {
+  assert.match(stream.lastEventId, /^p.*~\d{13}$/);
+  assert.equal(stream.shortEventId, stream.lastEventId);
+  for await (const { value } of client.stream(topic, { lastEventId: stream.lastEventId })) {
     assert.equal(value, 125);
     break;
   }

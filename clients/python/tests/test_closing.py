@@ -158,3 +158,10 @@ def test_closing_an_async_generator_commits_and_leaves(
     asyncio.run(leave_a_generator(cluster.urls, topic, kind, close=True))
     assert "contextlib.aclosing" not in caplog.text
     assert_the_failed_record_comes_next(client, topic, kind)
+
+
+def test_the_id_of_a_closed_stream_leads_to_its_unfinished_record(client: Client, topic: str) -> None:
+    with client.stream(topic, consumer="c") as stream, pytest.raises(KeyError):
+        fail_at_the_fourth(stream, "stream")
+    with client.stream(topic, consumer="c", last_event_id=stream.last_event_id) as resumed:
+        assert next(iter(resumed)).value == 3

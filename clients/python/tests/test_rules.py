@@ -217,15 +217,16 @@ def test_a_stream_that_is_closed_commits_only_what_it_still_has() -> None:
     # Another connection begins with everything that it has: nobody tells what was lost in between.
     core.take(rebalance({0: 6, 1: 51}, gained=[0, 1], lost=[]))
     asked = Asked()
-    asked.run(core.leave(finished=True))
+    core.finish()
+    asked.run(core.close())
     assert (asked.commits, asked.left) == ({0: 5}, True)
 
 
 def test_a_stream_leaves_its_group_although_the_last_commit_is_refused() -> None:
     core = streaming({0: 5, 1: 7})
     asked = Asked(fenced=(0,))
-    with pytest.raises(MemberFenced):
-        asked.run(core.leave(finished=True))
+    core.finish()
+    asked.run(core.close())
     assert (asked.commits, asked.left) == ({1: 7}, True)
 
 
@@ -234,10 +235,10 @@ def test_a_stream_reads_again_what_was_refused_to_be_committed() -> None:
     asked = Asked(fenced=(0,))
     with pytest.raises(MemberFenced):
         asked.run(core.commit(None))
-    assert (asked.commits, core.last_event_id) == ({1: 7}, "1:7@a1")
+    assert (asked.commits, core.last_event_id) == ({1: 7}, None)
     asked.run(core.commit(None))
     core.take(Message(id="0:6,1:8@a1"))
-    assert core.last_event_id == "1:8@a1", "until another connection begins behind what is committed"
+    assert core.last_event_id is None, "until another connection begins behind what is committed"
     core.take(rebalance({0: 3, 1: 9}, gained=[0], lost=[]))
     core.take(Message(id="0:3,1:8@a1"))
     assert core.last_event_id == "0:3,1:8@a1"

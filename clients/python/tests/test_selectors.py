@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
-import re
 import threading
 import uuid
 
@@ -285,17 +284,20 @@ def test_a_history_pages_back_and_a_stream_continues_it_exactly_across_loops(cli
     with client.stream(name, last_event_id=page.last_event_id) as stream:
         values = [record.value for count in (2, 63, 55) for record in itertools.islice(stream, count)]
     assert values == list(range(120))
-    assert sorted(re.findall(r":(-?\d+)", stream.last_event_id)) == ["-1", "-1", "-1", "1124"]
+
+    producer.publish("next")
+    with client.stream(name, last_event_id=stream.last_event_id) as resumed:
+        assert next(iter(resumed)).value == "next"
 
 
 def test_a_stream_logs_a_gap(client, name, caplog):
     create(client, name, "one", "two")
     with client.stream(name, last=1, last_event_id="0:5@abc.1") as stream:
         assert next(iter(stream)).value == "two"
-    assert "may have missed records (replaced)" in caplog.text
+    assert f"may have missed records in {name} (replaced)" in caplog.text
 
 
-def test_a_gap_goes_to_its_callback_and_a_short_id_resumes(client, name, caplog):
+def test_a_gap_goes_to_its_callback_and_the_id_resumes(client, name, caplog):
     create(client, name, "one", "two")
     gaps = []
     with client.stream(name, last_event_id="0:5@abc.1", on_gap=gaps.append) as stream:
@@ -303,8 +305,9 @@ def test_a_gap_goes_to_its_callback_and_a_short_id_resumes(client, name, caplog)
     assert gaps == [{"topic": name, "reason": "replaced"}]
     assert "may have missed" not in caplog.text
 
-    assert stream.short_event_id.endswith(f"~0:0~{first.timestamp_ms}")
-    with client.stream(name, last_event_id=stream.short_event_id) as resumed:
+    assert stream.short_event_id == stream.last_event_id
+    assert stream.last_event_id.endswith(f"~0:0~{first.timestamp_ms}")
+    with client.stream(name, last_event_id=stream.last_event_id) as resumed:
         assert next(iter(resumed)).value == "two"
 
 

@@ -14,8 +14,9 @@ from .brokers import BrokerBook, broker_list
 from .connections import AsyncConnections, Connections
 from .consumer import AsyncConsumer, Consumer, consumer_core
 from .formats import KeyFormat, ValueFormat
+from .gaps import OnGap
 from .history import History, read_history
-from .options import Commit, ConsumerSettings, OnGap, Start, Stop, StreamSettings, WorkSettings
+from .options import Commit, ConsumerSettings, Start, Stop, StreamSettings, WorkSettings
 from .producer import Acks, AsyncProducer, Producer, ProducerCore, ProducerSettings
 from .records import Record, TakenRecord
 from .selection import Texts, filter_query
@@ -107,13 +108,14 @@ class Client:
         key: Optional[Texts] = None,
         key_prefix: Optional[Texts] = None,
         filter: Optional[Texts] = None,
+        on_gap: Optional[OnGap] = None,
         value_format: Optional[ValueFormat] = None,
         key_format: Optional[KeyFormat] = None,
     ) -> Consumer:
         """Return a consumer of a topic or a selector; `ConsumerSettings` explains the settings. It joins its group with the first poll."""
         matching = filter_query(key, key_prefix, filter)
         settings = ConsumerSettings(
-            group, consumer, start, auto_commit, max_records, wait, standby, prefer_replica, work_timeout, matching
+            group, consumer, start, auto_commit, max_records, wait, standby, prefer_replica, work_timeout, matching, on_gap
         )
         transport = self._transport.with_formats(value_format, key_format)
         return Consumer(consumer_core(transport.fork(), topic, settings), self._http)
@@ -328,13 +330,14 @@ class AsyncClient:
         key: Optional[Texts] = None,
         key_prefix: Optional[Texts] = None,
         filter: Optional[Texts] = None,
+        on_gap: Optional[OnGap] = None,
         value_format: Optional[ValueFormat] = None,
         key_format: Optional[KeyFormat] = None,
     ) -> AsyncConsumer:
         """As `Client.consumer`."""
         matching = filter_query(key, key_prefix, filter)
         settings = ConsumerSettings(
-            group, consumer, start, auto_commit, max_records, wait, standby, prefer_replica, work_timeout, matching
+            group, consumer, start, auto_commit, max_records, wait, standby, prefer_replica, work_timeout, matching, on_gap
         )
         transport = self._transport.with_formats(value_format, key_format)
         return AsyncConsumer(consumer_core(transport.fork(), topic, settings), self._http)

@@ -15,10 +15,11 @@ import httpx
 
 from . import checks
 from .errors import UNNAMED, GroupBusy, MemberFenced, Refused, TakenOver
+from .gaps import report_gap
 from .member import Member, has_position, log_start
 from .options import ConsumerSettings, start_for_brokers
 from .places import Places
-from .records import Record, place_of
+from .records import Record, place_of, topic_id_of
 from .selection import FILTERS, Texts, is_selector, topic_text
 from .session import Heartbeats, Session, keeping, leave
 from .steps import Pause, Steps, run, run_async
@@ -37,8 +38,8 @@ _LOOK_AGAIN = 10.0
 #: Brokers that lag behind may not know a topic or an offset yet: so many refusals are taken for that.
 _REFUSALS_MIN = 3
 _STALE = ("TOPIC_NOT_FOUND", "PARTITION_NOT_FOUND", "OFFSET_OUT_OF_RANGE")
-#: A partition is another's by now, or its records are not there any more: others can be committed all the same.
-_NOT_COMMITTED = ("MEMBER_FENCED", "OFFSET_OUT_OF_RANGE")
+#: A partition is another's by now, or its records or its topic are gone: others can be committed all the same.
+_NOT_COMMITTED = ("MEMBER_FENCED", "OFFSET_OUT_OF_RANGE", "TOPIC_NOT_FOUND")
 
 
 class ConsumerCore:
@@ -57,6 +58,8 @@ class ConsumerCore:
         self._start = start_for_brokers(settings.start)
         self._first = True
         self._topic_id: Optional[str] = None
+        #: The topic id in the last read. Commits name it, so that they cannot reach a new topic with the same name.
+        self._read_topic_id: Optional[str] = None
         self._refusals = 0
 
     def assignment(self) -> dict[str, list[int]]:
@@ -113,7 +116,7 @@ class ConsumerCore:
             self._places.finish()
         due = self._places.due() if record is None else [place_of(record, self.topic)]
         with self._member.acting():
-            refused = yield from self._commit_each(due)
+            refused = yield from self._commit_each(due, None if record is None else topic_id_of(record))
         for partition, error in refused.items():
             # A record that the caller named may never have been there.
             if record is None or isinstance(error, MemberFenced):
@@ -142,22 +145,25 @@ class ConsumerCore:
         own = {*self.assigned, *self._session.releasing}
         return [(partition, offset) for partition, offset in self._places.due() if partition in own]
 
-    def _commit_each(self, due: Iterable[tuple[int, int]]) -> Steps[dict[int, Refused]]:
+    def _commit_each(self, due: Iterable[tuple[int, int]], topic_id: Optional[str] = None) -> Steps[dict[int, Refused]]:
         """Commit wherever this consumer may; return why it may not elsewhere."""
         refused: dict[int, Refused] = {}
         for partition, offset in due:
             try:
-                yield from self._commit_to(partition, offset)
+                yield from self._commit_to(partition, offset, topic_id)
             except Refused as error:
                 if error.code not in _NOT_COMMITTED or isinstance(error, TakenOver):
                     raise
                 _LOG.info("could not commit partition %s up to offset %s: %s", partition, offset, error)
                 refused[partition] = error
+                self._session.outdated |= error.code == "TOPIC_NOT_FOUND"
         return refused
 
-    def _commit_to(self, partition: int, offset: int) -> Steps[None]:
+    def _commit_to(self, partition: int, offset: int, topic_id: Optional[str] = None) -> Steps[None]:
         self._places.committing(partition, offset)
         body = self._named({"partition": partition, "offset": offset})
+        if topic_id := topic_id or self._read_topic_id:
+            body["topic_id"] = topic_id
         yield from self.transport.as_member("/commit", body)
         self._places.committed(partition, offset)
 
@@ -259,10 +265,18 @@ class ConsumerCore:
         return self.transport.formatted(request)
 
     def _take(self, reply: Reply) -> bool:
-        """Take an answer in; return whether it holds records."""
+        """Take an answer in; return whether the poll is over."""
         body = reply.json()
+        if body.get("topic_id", self._topic_id) != self._topic_id:
+            # The offsets that were asked for are those of an earlier topic.
+            self._session.outdated = True
+            return True
+        self._read_topic_id = body.get("topic_id")
+
+        for gap in body.get("gaps", ()):
+            report_gap(gap, self.topic, self.settings.group, self.settings.on_gap)
         for wire in body["records"]:
-            record = Record.of(self.topic, wire)
+            record = Record.of(self.topic, wire, self._read_topic_id)
             if record.partition in self.assigned:
                 self._places.fetched(record)
             else:
@@ -290,6 +304,8 @@ class ConsumerCore:
         if self._refusals >= max(_REFUSALS_MIN, len(self.transport.book)):
             self._refusals = 0
             raise error
+        # The topic may have been recreated with fewer records, which subscribing again shows.
+        self._session.outdated |= error.code == "OFFSET_OUT_OF_RANGE"
         yield from self.transport.pass_over(error.broker)
 
     def _forget_membership(self) -> None:
@@ -345,7 +361,7 @@ class ConsumerCore:
         if self._topic_id is not None:
             self._places.forget()
             self.assigned = []
-            self._start = None
+            self._start = self._read_topic_id = None
         self._topic_id = topic_id
 
     def _take_up(self, part: Mapping[str, Any]) -> Steps[None]:
@@ -379,6 +395,7 @@ class ConsumerCore:
         answer = yield from self.transport.json(
             Request("GET", f"/topics/{segment(self.topic)}/records", query)
         )
+        self._read_topic_id = answer.get("topic_id")
         return int(answer["records"][0]["offset"] if answer["records"] else answer["next_offset"])
 
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, Callable, Literal, Mapping, Optional, Protocol, Union
+from typing import Literal, Mapping, Optional, Protocol, Union
 
 from . import checks
+from .gaps import OnGap
 
 Start = Union[str, int, datetime, None]
 Commit = Literal["auto", "manual"]
-OnGap = Callable[[Mapping[str, Any]], object]
 #: Longest wait for a record that brokers take, in seconds.
 WAIT_MAX = 55
 #: A grace period of more seconds than a day has is a mistake, such as milliseconds.
@@ -33,7 +33,9 @@ def _check_start(start: Start) -> None:
         checks.whole("start", start)
 
 
-def _check_filter(settings: Union[ConsumerSettings, StreamSettings]) -> None:
+def _check_reader(settings: Union[ConsumerSettings, StreamSettings]) -> None:
+    if settings.on_gap is not None and not callable(settings.on_gap):
+        raise TypeError(f"on_gap is {settings.on_gap!r}: use a function")
     if settings.filter and (settings.group is not None or settings.consumer is not None):
         raise ValueError("a filter cannot be combined with group or consumer: use a work queue with a filter")
 
@@ -64,9 +66,11 @@ class ConsumerSettings:
     work_timeout: float = 300.0
     #: The options `key`, `key_prefix` and `filter`. A record needs one of the keys or prefixes, and must meet all conditions.
     filter: Mapping[str, list[str]] = field(default_factory=dict)
+    #: Called with `topic`, `partition`, `reason` and `missed` if records were missed, instead of a warning.
+    on_gap: Optional[OnGap] = None
 
     def __post_init__(self) -> None:
-        _check_filter(self)
+        _check_reader(self)
         checks.optional_name("group", self.group)
         checks.optional_name("consumer", self.consumer)
         _check_start(self.start)
@@ -103,14 +107,12 @@ class StreamSettings:
     on_gap: Optional[OnGap] = None
 
     def __post_init__(self) -> None:
-        _check_filter(self)
+        _check_reader(self)
         checks.optional_name("group", self.group)
         checks.optional_name("consumer", self.consumer)
         if self.commit not in ("auto", "manual"):
             raise ValueError(f"commit is {self.commit!r}: use auto or manual")
         _check_start(self.start)
-        if self.on_gap is not None and not callable(self.on_gap):
-            raise TypeError(f"on_gap is {self.on_gap!r}: use a function")
         # One that was kept of a stream that was never opened is empty.
         if self.last_event_id:
             checks.text("last_event_id", self.last_event_id)

@@ -115,9 +115,14 @@ def copy_to_publish(record: Record) -> NewRecord:
     return NewRecord(record.value, record.key, record.headers)
 
 
+def topic_id_of(record: Record) -> Optional[str]:
+    """Return the id of the topic that a record was read from, if brokers reported it."""
+    return _origin_of(record).topic_id
+
+
 def is_superseded(record: Record, topic_id: Optional[str]) -> bool:
     """Return whether a record's topic was recreated with this id. Committing its offset there would skip records."""
-    return _origin_of(record).topic_id not in (None, topic_id)
+    return topic_id_of(record) not in (None, topic_id)
 
 
 def content_of(wire: Mapping[str, Any]) -> tuple[Union[str, bytes, None], Any, Mapping[str, Any]]:

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import logging
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from types import TracebackType
-from typing import Any, AsyncIterator, Collection, Iterator, Mapping, Optional, TypeVar
+from typing import Any, AsyncIterator, Iterator, Mapping, Optional, TypeVar
 
 import httpx
 
 from . import cooldown
 from .errors import UNNAMED, MemberFenced, Refused, TakenOver, TopicNotFound
 from .events import EventParser, Message
-from .ids import listed_id
+from .gaps import is_rewound, report_gap
 from .json_form import from_json, with_value_texts
 from .member import Member, log_start
 from .options import StreamSettings, start_for_brokers
@@ -63,7 +64,7 @@ class StreamCore:
         self.last_event_id = settings.last_event_id
         #: The member epoch in the last event about each topic.
         self._epochs: dict[str, int] = {}
-        #: With a selector, the topic id in the last record of each topic.
+        #: The topic id in the last record of each topic.
         self._topic_ids: dict[str, str] = {}
         self.block = Block()
         self._member = Member(settings.group, settings.consumer)
@@ -142,7 +143,8 @@ class StreamCore:
         """Take a message in; raise the error that ends the stream for good."""
         self.block.check()
         if message.id is not None:
-            self.last_event_id = self._id_without(message.id, self._fenced)
+            # Without an id, the stream resumes at its committed offsets. Brokers send an empty one if the position has outgrown it.
+            self.last_event_id = message.id if message.id and not self._fenced else None
         if message.retry is not None:
             self._wait = message.retry / 1000
         if not message.data:
@@ -168,14 +170,14 @@ class StreamCore:
             self._rebalanced(topic, data)
         if kind == "warning" and cooldown.is_due(data["message"]):
             _LOG.warning("%s", data["message"])
-        if kind == "gap" and self.settings.on_gap is not None:
-            self.settings.on_gap(data)
-        elif kind == "gap" and cooldown.is_due(f"{topic} {data['reason']}"):
-            _LOG.warning("the stream of %s may have missed records (%s)", topic or self.topic, data["reason"])
+        if kind == "gap":
+            if is_rewound(data):
+                self._forget(topic)
+            report_gap(data, self.topic, self.settings.group, self.settings.on_gap)
         if kind != "record":
             return StreamEvent(kind, data, message.id)
 
-        if self._is_selector:
+        if "topic_id" in data:
             self._note_topic_id(topic, data["topic_id"])
         record = Record.of(topic, data, data.get("topic_id"))
         if self._is_minimal and message.id is None and self.last_event_id:
@@ -188,16 +190,13 @@ class StreamCore:
     def _note_topic_id(self, topic: str, topic_id: str) -> None:
         """Drop the pending offsets of an earlier topic with this name."""
         if self._topic_ids.get(topic) != topic_id:
-            self._handed = {at: offset for at, offset in self._handed.items() if at[0] != topic}
-            self._finished = {at: offset for at, offset in self._finished.items() if at[0] != topic}
+            self._forget(topic)
         _remember(self._topic_ids, topic, topic_id)
 
-    def _id_without(self, event_id: Optional[str], partitions: Collection[_Partition]) -> Optional[str]:
-        """Return an event id that resumes these partitions at their committed offsets."""
-        if not self._is_selector:
-            return _without(event_id, [partition for _, partition in partitions])
-        # The id is opaque, so all partitions resume there. Brokers send an empty id once the position has outgrown it.
-        return event_id if event_id and not partitions else None
+    def _forget(self, topic: str) -> None:
+        """Drop a topic's uncommitted offsets."""
+        self._handed = {at: offset for at, offset in self._handed.items() if at[0] != topic}
+        self._finished = {at: offset for at, offset in self._finished.items() if at[0] != topic}
 
     def _rebalanced(self, topic: str, data: Mapping[str, Any]) -> None:
         """Forget what was handed out of partitions that went elsewhere: others go on there, and committing it would take them
@@ -250,7 +249,7 @@ class StreamCore:
         due = dict(self._handed)
         if record is not None:
             partition, offset = place_of(record, self.topic, self._topic_ids)
-            if self._is_selector and is_superseded(record, self._topic_ids.get(record.topic)):
+            if is_superseded(record, self._topic_ids.get(record.topic)):
                 return
             due = {(record.topic, partition): offset}
         with self._member.acting():
@@ -268,22 +267,19 @@ class StreamCore:
                 self._handed.pop(at, None)
                 self._finished.pop(at, None)
                 self._fenced.add(at)
-                self.last_event_id = self._id_without(self.last_event_id, self._fenced)
+                self.last_event_id = None
         if first is not None:
             raise first
 
     def _commit_to(self, at: _Partition, offset: int) -> Steps[None]:
         topic, partition = at
         body = {"topic": topic, "partition": partition, "offset": offset, **self._member.fields(self._epochs.get(topic))}
-        try:
-            if not self._is_selector:
-                yield from self.transport.as_member("/commit", body)
-            elif topic in self._topic_ids:
+        # The offsets of a deleted topic were deleted with it. The stream itself reports the deletion.
+        with suppress(TopicNotFound):
+            if topic in self._topic_ids:
                 yield from self.transport.as_member("/commit", {**body, "topic_id": self._topic_ids[topic]}, SELECTORS)
-        except TopicNotFound:
-            # A selector outlives its topics, whose offsets are deleted with them.
-            if not self._is_selector:
-                raise
+            elif not self._is_selector:
+                yield from self.transport.as_member("/commit", body)
         for uncommitted in (self._handed, self._finished):
             if uncommitted.get(at, offset + 1) <= offset:
                 del uncommitted[at]
@@ -291,14 +287,21 @@ class StreamCore:
     def close(self) -> Steps[None]:
         """Commit the finished records and leave the group, so that others take its partitions over at once."""
         if self._auto_commit:
-            # A stream that continues, here or from `last_event_id`, reads the unfinished record again.
-            unfinished = [at for at, offset in self._handed.items() if self._finished.get(at) != offset]
-            self.last_event_id = self._id_without(self.last_event_id, unfinished)
+            for at, offset in self._handed.items():
+                if self._finished.get(at) != offset:
+                    self._move_before(at[1], offset)
             self._handed = dict(self._finished)
         if self._first or self._member.name is None or self._member.is_taken_over:
             return
         self._first = True
         yield from leave(self.transport, self.commit_finished(), self._leaving)
+
+    def _move_before(self, partition: int, offset: int) -> None:
+        """Let a stream that continues, here or from `last_event_id`, read a record again. A selector's id can only be dropped."""
+        if self._is_selector or not self.last_event_id:
+            self.last_event_id = None
+        else:
+            self.last_event_id += f"~{partition}:{offset - 1}"
 
     def _leaving(self) -> Optional[Mapping[str, Any]]:
         if self.settings.group is None:
@@ -313,17 +316,6 @@ def _remember(by_topic: dict[str, _V], topic: str, value: _V) -> None:
     by_topic[topic] = value
     if len(by_topic) > _TOPICS_MAX:
         del by_topic[next(iter(by_topic))]
-
-
-def _without(event_id: Optional[str], partitions: Collection[int]) -> Optional[str]:
-    """Take partitions out of an event's id, `partition:offset,…@topic`: who comes back with it begins there behind what is
-    committed. None if no partition is left."""
-    if event_id is None or not partitions:
-        return event_id
-    places, at, topic = event_id.partition("@")
-    names = {str(partition) for partition in partitions}
-    left = [place for place in places.split(",") if place.split(":")[0] not in names]
-    return f"{','.join(left)}{at}{topic}" if left else None
 
 
 def _has_backlog(response: httpx.Response) -> bool:
@@ -344,12 +336,12 @@ class Stream:
 
     @property
     def last_event_id(self) -> Optional[str]:
-        """Where the stream stands: what `last_event_id` takes another one from there, at any broker."""
-        return listed_id(self._core.last_event_id)
+        """Where the stream stands, as an opaque id. Pass it as `last_event_id` to continue from there, at any broker."""
+        return self._core.last_event_id
 
     @property
     def short_event_id(self) -> Optional[str]:
-        """Like `last_event_id`, but opaque. After a loop over the records, it also detects an unclean election or restored volumes."""
+        """An alias of `last_event_id`."""
         return self._core.last_event_id
 
     @property
@@ -463,7 +455,7 @@ class AsyncStream:
     @property
     def last_event_id(self) -> Optional[str]:
         """As `Stream.last_event_id`."""
-        return listed_id(self._core.last_event_id)
+        return self._core.last_event_id
 
     @property
     def short_event_id(self) -> Optional[str]:

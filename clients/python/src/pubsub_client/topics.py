@@ -23,6 +23,7 @@ from .errors import (
     TopicNotFound,
     Unavailable,
 )
+from .gaps import is_rewound, report_gap
 from .member import Member
 from .options import WAIT_MAX, ConsumerSettings, start_for_brokers
 from .records import Record, is_superseded, place_of
@@ -175,6 +176,11 @@ class TopicsCore:
         return (yield from self.transport.send(request))
 
     def _accept(self, polled: Mapping[str, Any]) -> None:
+        for gap in polled.get("gaps", ()):
+            if is_rewound(gap):
+                self._finished = {at: offset for at, offset in self._finished.items() if at[0] != gap["topic"]}
+            report_gap(gap, self._selector, self._settings.group, self._settings.on_gap)
+
         topics = {topic["topic"]: topic for topic in polled["topics"]}
         for name, topic in topics.items():
             if topic.get("error") and not self._topics.get(name, {}).get("error"):

@@ -9,6 +9,7 @@ from typing import Any, Iterable, Mapping, Optional, Union
 
 from . import checks, cooldown
 from .errors import OutcomeUnknown, ReceiptExpired, Refused
+from .gaps import report_gap
 from .options import WAIT_MAX
 from .records import TakenRecord
 from .selection import SELECTORS, Texts, is_selector, topic_text
@@ -218,6 +219,8 @@ class Work:
         self.ack_wait = answer["ack_wait_ms"] / 1000
         self.tell_expired(answer.get("refused") or [])
         self._log_warnings(answer)
+        for gap in answer.get("gaps", ()):
+            report_gap(gap, self.topic, self.group)
         if answer.get("blocked"):
             self._log_blocked(answer["blocked"])
         if not answer["records"] and time.monotonic() - asked < wait / 2:
