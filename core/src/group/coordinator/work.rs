@@ -646,7 +646,11 @@ impl Work {
         };
 
         let queue = topic.queues.entry(partition).or_default();
+        let before = queue.last_delivery();
         queue.replay(changes, age_ms);
+        if queue.last_delivery() > before {
+            topic.pacer.replay_delivery(age_ms);
+        }
         self.deliveries = self.deliveries.max(queue.last_delivery());
         Some(queue.committed())
     }
@@ -654,6 +658,7 @@ impl Work {
     /// Starts the timers of all queues. Called after a new coordinator has replayed its log.
     pub(super) fn begin(&mut self, now: Mono) {
         for topic in self.topics.values_mut() {
+            topic.pacer.begin(now, topic.settings.rate);
             for queue in topic.queues.values_mut() {
                 queue.begin(now, topic.settings.ack_wait_ms);
             }

@@ -41,10 +41,12 @@ impl Queue {
         self.ready.has(Kind::Alone) || self.ready.has(Kind::Isolated)
     }
 
-    /// Returns how many jobs are in flight for the key whose turn it is.
-    pub(in crate::group) fn next_load(&self, terms: &Terms) -> Option<u32> {
+    /// Returns the place of this partition's next key among the keys of all partitions: its jobs in
+    /// flight, and the delivery since which it has waited. The lowest goes first.
+    pub(in crate::group) fn next_place(&self, terms: &Terms) -> Option<(u32, u64)> {
         let next = Kind::ALL.map(|kind| self.next(kind, terms));
-        next.into_iter().flatten().map(|job| job.load).min()
+        let jobs = next.into_iter().flatten();
+        jobs.map(|job| (job.load, job.since)).min()
     }
 
     /// Takes a job that timed out at a worker and must therefore be delivered alone. If ordinary
@@ -128,6 +130,7 @@ impl Queue {
         self.deliveries = delivery;
         *deliveries = delivery;
         self.first_delivery.get_or_insert(delivery);
+        self.ready.last_delivery = delivery;
 
         // On a job's first delivery, insert it as if it were waiting for redelivery, but mark it
         // `untried`. The code below can then treat first deliveries and redeliveries alike.

@@ -70,6 +70,8 @@ pub(super) struct Candidate {
     pub(super) key: Key,
     /// In a fair queue, the number of the key's jobs in flight. Otherwise 0.
     pub(super) load: u32,
+    /// See [`Turn::since`].
+    pub(super) since: u64,
 }
 
 /// The load of a key that has reached its limit.
@@ -79,6 +81,9 @@ const AT_LIMIT: u32 = u32::MAX;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Turn {
     load: u32,
+    /// In a fair queue, the number of the partition's last delivery when the key joined the line.
+    /// All partitions share these numbers, so they order the keys of the whole queue.
+    since: u64,
     /// In a fair queue, the order in which keys joined the line. Otherwise the key's lowest offset.
     number: u64,
 }
@@ -106,19 +111,25 @@ impl Line {
     }
 
     /// Updates the turn of a key. In a fair queue, a key without one joins at the end.
-    fn update(&mut self, key: Key, load: u32, fair: bool) {
+    fn update(&mut self, key: Key, load: u32, fair: bool, last_delivery: u64) {
         let old = self.leave(key);
         let Some(first) = self.first_of(key) else {
             return;
         };
 
         self.joined += 1;
-        let number = match fair {
-            true => old.map_or(self.joined, |turn| turn.number),
-            false => first,
+        let (since, number) = match (fair, old) {
+            (true, Some(old)) => (old.since, old.number),
+            (true, None) => (last_delivery, self.joined),
+            (false, _) => (0, first),
         };
-        self.turns.insert(Turn { load, number }, key);
-        self.turn_of.insert(key, Turn { load, number });
+        let turn = Turn {
+            load,
+            since,
+            number,
+        };
+        self.turns.insert(turn, key);
+        self.turn_of.insert(key, turn);
     }
 }
 
@@ -128,6 +139,8 @@ pub(super) struct Ready {
     lines: [Line; 4],
     /// The number of jobs in flight for each key that has any, if keys have turns.
     in_flight: BTreeMap<Key, u32>,
+    /// The number of the partition's last delivery since the last reset.
+    pub(super) last_delivery: u64,
 }
 
 impl Ready {
@@ -182,7 +195,7 @@ impl Ready {
         line.jobs.insert(offset, key);
         if self.rules.has_turns() {
             line.by_key.insert((key, offset), ());
-            line.update(key, load, self.rules.fair);
+            line.update(key, load, self.rules.fair, self.last_delivery);
         }
     }
 
@@ -197,7 +210,7 @@ impl Ready {
         let line = &mut self.lines[kind as usize];
         line.by_key.remove(&(key, offset));
         line.leave(key);
-        line.update(key, load, self.rules.fair);
+        line.update(key, load, self.rules.fair, self.last_delivery);
         Some(kind)
     }
 
@@ -218,15 +231,20 @@ impl Ready {
 
         let load = self.load(key);
         for line in &mut self.lines {
-            line.update(key, load, self.rules.fair);
+            line.update(key, load, self.rules.fair, self.last_delivery);
         }
     }
 
     /// Returns the job with the lowest offset, whatever its turn.
     pub(super) fn oldest(&self, kind: Kind) -> Option<Candidate> {
-        let (&offset, &key) = self.line(kind).jobs.first()?;
-        let load = self.load(key);
-        Some(Candidate { offset, key, load })
+        let line = self.line(kind);
+        let (&offset, &key) = line.jobs.first()?;
+        Some(Candidate {
+            offset,
+            key,
+            load: self.load(key),
+            since: line.turn_of.get(&key).map_or(0, |turn| turn.since),
+        })
     }
 
     /// Returns the next job of each key that is below its limit, in turn. Without turns, returns
@@ -236,9 +254,13 @@ impl Ready {
         let turns = line.turns.iter();
         turns
             .take_while(|(turn, _)| turn.load != AT_LIMIT)
-            .filter_map(|(&Turn { load, .. }, &key)| {
-                let offset = line.first_of(key)?;
-                Some(Candidate { offset, key, load })
+            .filter_map(|(&Turn { load, since, .. }, &key)| {
+                Some(Candidate {
+                    offset: line.first_of(key)?,
+                    key,
+                    load,
+                    since,
+                })
             })
             .chain(self.oldest(kind).filter(|_| !self.rules.has_turns()))
     }

@@ -28,6 +28,8 @@ struct Shop {
     keys: Vec<Option<u64>>,
     /// The number of partitions. The checks in [`Shop::take`] assume that there is only one.
     partitions: u32,
+    /// The key of every record in the second partition, instead of `keys`.
+    second_key: Option<u64>,
     /// The jobs that the workers believe they hold.
     held: Vec<(Receipt, u32)>,
     finished: BTreeSet<u64>,
@@ -61,6 +63,7 @@ impl Shop {
             start: 0,
             keys,
             partitions: 1,
+            second_key: None,
             held: vec![],
             finished: BTreeSet::new(),
             perhaps: BTreeSet::new(),
@@ -188,8 +191,10 @@ impl Shop {
         let from = peek.from;
         let next = (from + if end > 100 { 2_000 } else { 7 }).min(end);
         let next = next.min(peek.until.unwrap_or(end));
+        let own_key = self.second_key.filter(|_| peek.place.partition == 1);
+        let key_at = |offset| own_key.or(self.keys[usize::try_from(offset).unwrap()]);
         let records = (from..next)
-            .map(|offset| (offset, self.keys[usize::try_from(offset).unwrap()]))
+            .map(|offset| (offset, key_at(offset)))
             .collect();
         Found {
             next,

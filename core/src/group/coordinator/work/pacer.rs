@@ -1,8 +1,8 @@
 //! Spreads a queue's deliveries evenly, so that they stay within its rate limit.
 //!
 //! This is a leaky bucket. Each delivery adds `period_ms` to a debt, and each millisecond takes
-//! `jobs` off it, so any rate is exact in whole numbers. The debt is not logged, and a new
-//! coordinator starts without one.
+//! `jobs` off it, so any rate is exact in whole numbers. The debt is not logged. A new
+//! coordinator assumes that the last delivery in its log left the highest possible debt.
 
 use crate::Mono;
 use crate::group::work::RateLimit;
@@ -15,14 +15,33 @@ const AHEAD_MS: u64 = 100;
 pub(super) struct Pacer {
     debt: u64,
     updated: Mono,
+    /// While the log is replayed, the age of its last delivery.
+    delivered_ms_ago: Option<u64>,
 }
 
 impl Pacer {
+    pub(super) fn replay_delivery(&mut self, age_ms: u64) {
+        self.delivered_ms_ago = Some(age_ms);
+    }
+
+    /// Takes over the debt of the previous coordinator, once the log is replayed.
+    pub(super) fn begin(&mut self, now: Mono, rate: RateLimit) {
+        self.updated = now;
+        if let Some(age_ms) = self.delivered_ms_ago.take() {
+            self.debt = AHEAD_MS * u64::from(rate.jobs);
+            self.count(1, rate);
+            self.repay(age_ms, rate);
+        }
+    }
+
     pub(super) fn pass_time(&mut self, now: Mono, rate: RateLimit) {
-        let elapsed_ms = now.saturating_sub(self.updated);
+        self.repay(now.saturating_sub(self.updated), rate);
+        self.updated = now;
+    }
+
+    fn repay(&mut self, elapsed_ms: u64, rate: RateLimit) {
         let repaid = elapsed_ms.saturating_mul(rate.jobs.into());
         self.debt = self.debt.saturating_sub(repaid);
-        self.updated = now;
     }
 
     /// Returns how many jobs may be delivered now, or `None` if there is no limit.

@@ -78,6 +78,12 @@ impl Selection {
         self.workers.len()
     }
 
+    /// Returns when the first waiting worker arrived. Selections are served in this order, or one of
+    /// them would get all that a queue's limits allow.
+    fn waiting_since(&self) -> Option<Mono> {
+        self.workers.front().map(|worker| worker.since)
+    }
+
     pub(super) fn tickets(&self) -> impl Iterator<Item = Ticket> {
         self.workers.iter().map(|worker| worker.ticket)
     }
@@ -183,12 +189,12 @@ impl Work {
         }
 
         let own = self.selections_of(&queue.group);
-        let ids: Vec<SelectionId> = own
-            .filter(|(_, selection)| !selection.workers.is_empty())
+        let mut ids: Vec<(Mono, SelectionId)> = own
             .filter(|(_, selection)| selection.admitted.ranks.contains_key(&queue.topic))
-            .map(|(id, _)| id.clone())
+            .filter_map(|(id, selection)| Some((selection.waiting_since()?, id.clone())))
             .collect();
-        for id in ids {
+        ids.sort_unstable();
+        for (_, id) in ids {
             let Some(mut selection) = self.selections.remove(&id) else {
                 continue;
             };
@@ -212,8 +218,11 @@ impl Work {
         next: &mut Round,
         actions: &mut Vec<Action>,
     ) {
+        let mut selections = Vec::from_iter(std::mem::take(&mut self.selections));
+        selections.sort_by_key(|(_, selection)| selection.waiting_since());
+
         let mut idle = 0;
-        for (id, mut selection) in std::mem::take(&mut self.selections) {
+        for (id, mut selection) in selections {
             if !selection.workers.is_empty() {
                 self.deliver_any(now, &id.0, &mut selection, next, actions);
                 self.time_out_workers(now, &id.0, &mut selection, next);

@@ -49,7 +49,7 @@ pub(super) struct Topic {
     /// take, so that all partitions are served.
     turn: u32,
     order: KeyOrder,
-    pacer: Pacer,
+    pub(super) pacer: Pacer,
     /// The number of the current scan. In a scan, the coordinator reads the topic's partitions to
     /// find jobs. 0 means that a new scan must start.
     pub(super) scan: u64,
@@ -238,7 +238,8 @@ impl Topic {
     }
 
     /// Takes up to `jobs_max` jobs from the partitions in round-robin order. In a fair queue, each
-    /// job comes from the partition whose next key has the fewest jobs in flight.
+    /// job comes from the partition whose next key has the fewest jobs in flight, and among those
+    /// has waited longest.
     fn take_in_turn(
         &mut self,
         jobs_max: usize,
@@ -250,8 +251,11 @@ impl Topic {
         let mut joined = 0;
         let mut turn_of = |partition: u32, queue: &Queue| {
             joined += 1;
-            let load = if fair { queue.next_load(terms)? } else { 0 };
-            Some(Reverse((load, joined, partition)))
+            let place = match fair {
+                true => queue.next_place(terms)?,
+                false => (0, 0),
+            };
+            Some(Reverse((place, joined, partition)))
         };
         let partitions = self.next_turn(only).into_iter();
         let mut turns: BinaryHeap<_> = partitions

@@ -125,3 +125,47 @@ fn a_take_from_some_partitions_gets_them_in_turn_and_no_others() {
     }
     assert_eq!(partitions, [0, 2, 0, 2, 0, 2]);
 }
+
+#[test]
+fn the_sessions_at_different_brokers_share_a_rate_limit() {
+    let mut site = with_ends([100, 0, 0, 0]);
+    let change = SettingsChange {
+        rate_limit: Some(2),
+        ..SettingsChange::default()
+    };
+    site.configure("jobs.*", &[0], change);
+    let start = |site: &mut Site, partition: u32| {
+        let candidate = Candidate {
+            topic: id(0),
+            name: topic_name(0),
+            partitions: 2,
+            rank: 0,
+            only: Some([partition].into()),
+        };
+        let take = TakeAny {
+            digest: partition.into(),
+            candidates: Some(vec![candidate]),
+            take: Take {
+                records_max: 1,
+                wait_ms: 5_000,
+                ..Take::default()
+            },
+        };
+        site.send(request("jobs.*", Operation::Take(take)))
+    };
+
+    let mut sessions = [0, 1].map(|partition| (partition, start(&mut site, partition), 0));
+    for _ in 0..100 {
+        while site.read_one(|_| true) {}
+        site.now += 100;
+        site.step(Input::Tick);
+        for (partition, ticket, served) in &mut sessions {
+            if let Some(reply) = site.worked(*ticket) {
+                *served += reply.worked.taken.len();
+                *ticket = start(&mut site, *partition);
+            }
+        }
+    }
+    let served = sessions.map(|(.., served)| served);
+    assert!(served.iter().all(|it| (9..=11).contains(it)), "{served:?}");
+}

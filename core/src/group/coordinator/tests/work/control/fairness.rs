@@ -50,3 +50,34 @@ fn the_limit_per_key_covers_retries_and_outlasts_a_failover() {
     shop.acknowledge(later[..1].to_vec());
     assert_eq!(shop.take_offsets(), [0]);
 }
+
+#[test]
+fn a_key_that_is_alone_in_its_partition_gets_no_more_turns_than_the_others() {
+    for (ordered, records_max) in [(true, 1), (false, 1), (false, 7)] {
+        let keys: Vec<Option<u64>> = (0..1_900).map(|offset| Some(1 + offset % 19)).collect();
+        let mut shop = shop(&keys);
+        shop.partitions = 2;
+        shop.second_key = Some(20);
+        shop.set(&format!(
+            r#"{{"fair": true, "ordered": {ordered}, "rate_limit": 100}}"#
+        ));
+
+        let mut served = [0; 20];
+        while served.iter().sum::<u32>() < 200 {
+            let taken = shop.take_with(Take {
+                records_max,
+                wait_ms: 1_000,
+                ..Take::default()
+            });
+            for receipt in &taken {
+                let key = match receipt.partition {
+                    0 => usize::try_from(receipt.offset % 19).unwrap(),
+                    _ => 19,
+                };
+                served[key] += 1;
+            }
+            shop.acknowledge(taken);
+        }
+        assert!(served.iter().all(|it| (9..=11).contains(it)), "{served:?}");
+    }
+}

@@ -199,3 +199,23 @@ fn a_renewal_of_a_released_or_finished_job_is_refused_if_it_chooses_a_timeout() 
         assert_ne!(shop.jobs(None, 1)[0].state, JobState::InFlight);
     }
 }
+
+#[test]
+fn a_new_coordinator_continues_the_rate_limit() {
+    for restart in [Shop::restart, Shop::restart_from_snapshot] {
+        let mut shop = shop(&[None; 3]);
+        shop.set(r#"{"rate_limit": 1, "rate_period_ms": 3600000}"#);
+        let taken = shop.take_any(3);
+        assert_eq!(taken.len(), 1);
+        shop.acknowledge(taken);
+
+        restart(&mut shop);
+        for _ in 0..5 {
+            assert_eq!(shop.take_any(3), []);
+            shop.now += 700_000;
+            shop.restart();
+        }
+        shop.now += 101_000;
+        assert_eq!(shop.take_any(3).len(), 1);
+    }
+}
