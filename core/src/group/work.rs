@@ -119,8 +119,7 @@ pub struct Verdicts {
     /// The delay for `retry`, in milliseconds. It replaces the exponential backoff.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delay_ms: Option<u64>,
-    /// Whether the jobs in `retry` failed because their worker vanished. Coordinators of 0.4.0
-    /// ignore it.
+    /// Whether the jobs in `retry` failed because their worker left without an outcome.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub may_have_crashed: bool,
     /// The delay for `snooze`, in milliseconds.

@@ -16,6 +16,7 @@ use pubsub_tests::kafka::share::{
     ACCEPT, Fetched, REJECT, RELEASE, RENEW, ShareFetch, member_of, read_code, write_partition,
 };
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -394,6 +395,44 @@ async fn records_are_released_when_their_session_or_its_connection_ends() {
     let kafka = Connection::open(cluster.place(follower).kafka).await;
     let mut misdirected = Consumer::new(kafka.unwrap(), &group, &topic.name).await;
     assert_eq!(misdirected.fetch(1, &[]).await.fetch_code, NOT_LEADER);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_record_on_which_its_consumer_exits_cleanly_fails_only_itself() {
+    const BAD: i64 = 10;
+    let cluster = CLUSTER.get().await;
+    let topic = Topic::create(&cluster, 1, "poisoned", "rf=3").await;
+    let group = unique("poisoned");
+    let mut kafka = to_leader(&cluster, &topic).await;
+    produce_at(&mut kafka, &topic, &Vec::from_iter(0..100)).await;
+    let mut admin = Consumer::new(kafka, &group, &topic.name).await;
+    admin.configure("share.auto.offset.reset", "earliest").await;
+    admin.join().await;
+
+    let mut processed = BTreeSet::new();
+    let kafka = to_leader(&cluster, &topic).await;
+    let mut consumer = Consumer::new(kafka, &group, &topic.name).await;
+    for _ in 0..200 {
+        let fetched = consumer.fetch(100, &[]).await;
+        let offsets = fetched.records.iter().map(|(offset, _)| *offset);
+        let before: Vec<i64> = offsets.take_while(|offset| *offset != BAD).collect();
+        let exits = before.len() < fetched.records.len();
+        if exits {
+            consumer.session_epoch = -1;
+        }
+
+        let acks: Vec<(i64, u8)> = before.iter().map(|offset| (*offset, ACCEPT)).collect();
+        assert_eq!(consumer.acknowledge(&acks).await, 0);
+        processed.extend(before);
+        if processed.len() == 99 {
+            break;
+        }
+        if exits {
+            let kafka = to_leader(&cluster, &topic).await;
+            consumer = Consumer::new(kafka, &group, &topic.name).await;
+        }
+    }
+    assert_eq!(processed.len(), 99, "{processed:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

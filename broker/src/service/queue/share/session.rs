@@ -135,7 +135,7 @@ async fn exchange(
     served.lock_ms = session.state.lock_ms();
 
     if request.closes_session() {
-        session.release(false).await;
+        session.release().await;
         *slot = None;
     } else if !session.reserve(0) {
         *slot = None;
@@ -160,7 +160,7 @@ impl Drop for ShareConsumer {
     fn drop(&mut self) {
         // Without a runtime the broker is stopping, and the locks expire instead.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(self.release(true));
+            runtime.spawn(self.release());
         }
     }
 }
@@ -476,15 +476,15 @@ impl ShareConsumer {
     }
 
     /// Releases all held records. Their deliveries count, because a record may have crashed the
-    /// consumer.
-    fn release(&mut self, may_have_crashed: bool) -> impl Future<Output = ()> + Send + use<> {
+    /// consumer. One that exits on an error closes its session as cleanly as any other.
+    fn release(&mut self) -> impl Future<Output = ()> + Send + use<> {
         let held = self.state.release(self.now());
         let (service, group) = (self.service.clone(), self.group.clone());
         async move {
             for (topic, retry) in held {
                 let verdicts = Verdicts {
                     retry,
-                    may_have_crashed,
+                    may_have_crashed: true,
                     reason: Some(CLOSED.to_owned()),
                     ..Verdicts::default()
                 };
