@@ -110,8 +110,8 @@ impl Default for ProducerConfig {
 /// The result of publishing a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Delivery {
-    /// The record's partition and offset. Both are 0 for a delayed record, because they are not
-    /// known yet.
+    /// The record's partition and offset. A delayed record has none yet, and gets
+    /// [`Placed::NONE`].
     pub placed: Placed,
     /// For a delayed record, the earliest time at which it can be read, in milliseconds since 1970.
     pub due_ms: Option<i64>,
@@ -276,16 +276,9 @@ impl Producer {
 
     fn delayed(&self, answer: &Answer) -> Result<Delivery, PublishError> {
         let delayed: Delayed = answer.json()?;
-        let delivery = self.delivery(
-            answer,
-            Placed {
-                partition: 0,
-                offset: 0,
-            },
-        );
         Ok(Delivery {
             due_ms: Some(delayed.due_ms),
-            ..delivery
+            ..self.delivery(answer, Placed::NONE)
         })
     }
 

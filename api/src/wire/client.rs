@@ -132,6 +132,15 @@ pub struct Placed {
     pub offset: Offset,
 }
 
+impl Placed {
+    /// The position of a record that has none. No partition has this number, so a request that
+    /// names it reaches no other record.
+    pub const NONE: Self = Self {
+        partition: u32::MAX,
+        offset: Offset::MAX,
+    };
+}
+
 /// Response to publishing several records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -346,6 +346,8 @@ async fn the_rust_client_gets_the_id_of_a_delayed_publish_with_its_own_or_a_gene
     let first = producer.publish_once(&key, &records).await.unwrap();
     let repeat = producer.publish_once(&key, &records).await.unwrap();
     assert!(first.delay_id.is_some() && repeat.duplicate);
+    let placed = first.deliveries[0].placed;
+    assert_eq!((placed.partition, placed.offset), (u32::MAX, u64::MAX));
     assert_eq!(
         (repeat.delay_id, repeat.deliveries[0].due_ms),
         (first.delay_id, first.deliveries[0].due_ms)
