@@ -99,7 +99,6 @@ pub struct Worker {
     consumer: Option<ConsumerId>,
     ack_wait: Option<Duration>,
     grace_period: Option<Duration>,
-    cancels_on_timeout: bool,
     has_priority: bool,
     blocked_notice: Option<fn(&Blocked)>,
     warning_notice: Option<fn(&str)>,
@@ -121,7 +120,6 @@ impl Worker {
             consumer,
             ack_wait: None,
             grace_period: None,
-            cancels_on_timeout: false,
             has_priority: false,
             blocked_notice: None,
             warning_notice: None,
@@ -145,16 +143,6 @@ impl Worker {
     pub fn with_grace_period(self, period: Duration) -> Self {
         Self {
             grace_period: Some(period),
-            ..self
-        }
-    }
-
-    /// Makes [`Worker::run`] drop a handler's future after [`WorkConfig::work_max`], and fail the
-    /// attempt. By default, the handler keeps running and counts toward [`WorkConfig::at_once`].
-    #[must_use]
-    pub fn with_cancel_on_timeout(self) -> Self {
-        Self {
-            cancels_on_timeout: true,
             ..self
         }
     }
@@ -318,9 +306,9 @@ impl Worker {
     /// A handler that panics fails only its record, with the panic's message as the reason.
     /// [`Worker::with_grace_period`] limits the wait for running handlers.
     ///
-    /// A record whose handler hangs is redelivered. At most two handlers run for one record, or one
-    /// if `at_once` is below 3, and further deliveries fail without a call of `handler`.
-    /// [`Worker::with_cancel_on_timeout`] ends hung handlers.
+    /// After `work_max`, the handler's future is dropped, and the attempt fails. A record can be
+    /// redelivered earlier if its renewals fail. At most two handlers then run for it, or one if
+    /// `at_once` is below 3, and further deliveries fail without a call of `handler`.
     ///
     /// All handlers run in the task that polls this future, so handlers with long computations
     /// should spawn their own tasks.

@@ -623,13 +623,13 @@ async fn redeliveries_of_a_hung_record_do_not_occupy_the_whole_worker() {
 }
 
 #[tokio::test]
-async fn on_request_a_hung_handler_is_cancelled_and_its_attempt_fails() {
+async fn a_hung_handler_is_cancelled_and_its_attempt_fails() {
     let queue = Queue::of(0..2);
     let config = WorkConfig {
         work_max: Duration::from_millis(10),
         ..until_empty()
     };
-    let worker = queue.worker(config).await.with_cancel_on_timeout();
+    let worker = queue.worker(config).await;
     let handler = async |taken: TakenRecord| {
         if taken.record.offset == 0 {
             std::future::pending::<()>().await;

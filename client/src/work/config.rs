@@ -15,8 +15,8 @@ pub struct WorkConfig {
     pub at_once: usize,
     /// How long one request waits for a record, at most one minute.
     pub wait: Duration,
-    /// How long a record stays reserved while its handler runs. After that, it may be delivered to
-    /// another worker.
+    /// How long a handler may run, an hour by default. After that, it is cancelled and its attempt
+    /// fails.
     pub work_max: Duration,
     /// Stop after this many calls of the handler.
     pub calls_max: Option<u64>,
@@ -34,7 +34,7 @@ impl WorkConfig {
             consumer: None,
             at_once: 1,
             wait: Duration::from_secs(15),
-            work_max: Duration::from_secs(300),
+            work_max: Duration::from_hours(1),
             calls_max: None,
             until_empty: false,
         }

@@ -240,7 +240,7 @@ impl<'a> Run<'a> {
             biased;
             outcome = span.around(handled) => outcome.unwrap_or_else(|payload| Err(Failed::panicked(&*payload))),
             () = self.grace_period_ended() => Err(Failed::release("the worker stopped")),
-            () = self.timed_out() => Err(Failed::from("the handler was cancelled at its work timeout (`work_max`)")),
+            () = tokio::time::sleep(source.config.work_max) => Err(Failed::from("the handler was cancelled at its work timeout (`work_max`)")),
         };
         self.free_handler(&position);
 
@@ -292,14 +292,6 @@ impl<'a> Run<'a> {
         if let Some(index) = running.iter().position(|other| other == position) {
             running.swap_remove(index);
         }
-    }
-
-    /// Completes after `work_max`, but only if the worker cancels handlers then.
-    async fn timed_out(&self) {
-        if !self.worker.cancels_on_timeout {
-            return std::future::pending().await;
-        }
-        tokio::time::sleep(self.worker.config.work_max).await;
     }
 
     /// Snoozes a record. Returns `false` if its outcome still has to be reported.

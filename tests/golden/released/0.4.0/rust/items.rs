@@ -212,7 +212,6 @@ fn f200(a: work::BlockedBy) -> &'static str { work::BlockedBy::as_str(a) }
 fn f201(a: work::BlockedBy) -> bool { work::BlockedBy::is_setting(a) }
 fn f202(x: work::BlockedBy) -> impl Send + Sync + Unpin + Clone + Copy + Debug + PartialEq + Eq + Serialize + DeserializeOwned { x }
 fn f203(a: Duration) -> work::Failed { work::Failed::snooze(a) }
-fn f204(a: work::Worker) -> work::Worker { work::Worker::with_cancel_on_timeout(a) }
 fn f205(a: work::Worker, b: fn(&work::Blocked)) -> work::Worker { work::Worker::with_blocked_notice(a, b) }
 fn f206(a: work::Worker, b: fn(&str)) -> work::Worker { work::Worker::with_warning_notice(a, b) }
 fn f207(a: work::Worker) -> work::Worker { work::Worker::with_priority(a) }
