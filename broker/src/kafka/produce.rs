@@ -133,9 +133,9 @@ impl Conversation {
     ) -> Begun {
         let produce = requests::Produce::read(request, version)?;
         let acks = match produce.acks {
-            -1 => Some(Acks::All),
+            // Some clients send 1 by default, so their users have not chosen to lose records.
+            -1 | 1 => Some(Acks::All),
             0 => Some(Acks::None),
-            1 => Some(Acks::Leader),
             _ => None,
         };
         let timeout_max = Duration::from_millis(REQUEST_TIMEOUT_MS_MAX);

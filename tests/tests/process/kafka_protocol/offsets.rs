@@ -259,10 +259,9 @@ async fn a_new_leader_reports_no_end_until_it_knows_what_is_committed() {
     // have the record, but cannot know whether it was committed.
     cluster.sigstop(stopped);
     kafka
-        .send_produce(name, 0, 1, &encode(&[Record::of("1")], None))
+        .send_produce(name, 0, 0, &encode(&[Record::of("1")], None))
         .await
         .unwrap();
-    assert_eq!(kafka.produced().await.unwrap(), (0, 0));
     eventually(
         "the successor has the record and is elected",
         WAIT_MAX,

@@ -261,3 +261,25 @@ async fn deleting_an_invalid_name_deletes_no_other_topic() {
     Http::new().get(&url).await.unwrap().expect(200);
     assert_eq!(delete(&topic.name).await, 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_acks_1_a_record_that_only_the_leader_has_is_not_acknowledged() {
+    let settings = Settings {
+        kafka: true,
+        ..Settings::default()
+    };
+    let cluster = Arc::new(Cluster::ready(settings).await);
+    let topic = Topic::create(&cluster, 1, "unsafe", "rf=2&min_isr=2&wait=ready").await;
+    let mut kafka = to_leader(&cluster, &topic).await;
+    let mut produce = async || {
+        let batch = encode(&[Record::of("1")], None);
+        kafka.send_produce(&topic.name, 0, 1, &batch).await.unwrap();
+        kafka.produced().await.unwrap()
+    };
+    assert_eq!(produce().await, (0, 0));
+
+    for follower in cluster.others(topic.leader().await) {
+        cluster.kill9(follower);
+    }
+    assert_ne!(produce().await.0, 0);
+}
