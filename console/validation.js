@@ -5,9 +5,9 @@ import { h } from './dom.js';
 import { labelled } from './form.js';
 import { indented, isJson, members } from './json.js';
 
-/** Name, label, hint and choices. The first choice is the default. @type {[string, string, string, string[]][]} */
+/** Name, label, hint and choices. Settings leave the first choice unstated. @type {[string, string, string, string[]][]} */
 const CHOICES = [
-  ['value_format', 'Value format', 'For HTTP readers. Use bytes for Avro and Protobuf.', ['auto', 'json', 'text', 'bytes']],
+  ['value_format', 'Value format', 'For HTTP readers. Use bytes for Avro and Protobuf.', ['legacy', 'auto', 'json', 'text', 'bytes']],
   ['key_format', 'Key format', 'Use bytes for binary keys.', ['auto', 'bytes']],
   ['validation', 'Validation', 'Whether invalid values are counted or rejected.', ['off', 'report', 'enforce']],
 ];
@@ -44,5 +44,5 @@ export function valueSettings({ name, config }) {
     saved.schema = schema.value;
   }
 
-  return { controls: [h('h2', 'Keys and values'), h('div.fields', ...selects), labelled('JSON Schema', schema, 'Requires the value format json.')], changes, markSaved };
+  return { controls: [h('h2', 'Keys and values'), h('div.fields', ...selects), labelled('JSON Schema', schema, 'A first schema turns on the value format json and enforcement.')], changes, markSaved };
 }

@@ -149,7 +149,7 @@ spec:
                 minimum: 1.0
                 type: integer
               partitioner:
-                description: How a record's key selects its partition. Murmur2 agrees with Kafka's Java client. If omitted, a new topic uses Crc32c and an existing topic keeps its partitioner.
+                description: How a record's key selects its partition. Murmur2 agrees with Kafka's Java client. If omitted, a new topic uses Murmur2 and an existing topic keeps its partitioner.
                 enum:
                 - Crc32c
                 - Murmur2
@@ -194,7 +194,7 @@ spec:
                     type: array
                 type: object
               schema:
-                description: The JSON Schema of the values, of at most 32 KiB. Requires the valueFormat Json, and has an effect only with validation.
+                description: The JSON Schema of the values, of at most 32 KiB. Implies the valueFormat Json.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               sqs:
@@ -244,14 +244,14 @@ spec:
                 description: Whether an out-of-sync replica may become leader when no in-sync replica is available. This restores availability, but loses acknowledged records.
                 type: boolean
               validation:
-                description: Whether a value that does not match valueFormat or schema is reported or rejected. Defaults to None. Requires the valueFormat Json or Text.
+                description: Whether a value that does not match valueFormat or schema is reported or rejected. Defaults to Enforce for a new schema, and otherwise to None. Requires the valueFormat Json or Text.
                 enum:
                 - None
                 - Report
                 - Enforce
                 type: string
               valueFormat:
-                description: How values are returned over HTTP, and what validation requires of them. Defaults to Auto.
+                description: How values are returned over HTTP, and what validation requires of them. If omitted, a new topic uses Auto, or Json with a schema, and an existing topic keeps its format.
                 enum:
                 - Auto
                 - Json

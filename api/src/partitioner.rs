@@ -7,10 +7,11 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum Partitioner {
-    /// Hashes the key with CRC-32C and the MurmurHash3 finalizer. See [`partition_of_key`].
+    /// Hashes the key with CRC-32C and the MurmurHash3 finalizer. See [`partition_of_key`]. Settings
+    /// that name no partitioner mean this one, because topics had it by default up to release 0.5.0.
     #[default]
     Crc32c,
-    /// Hashes the key with MurmurHash2, as Kafka's Java client does.
+    /// Hashes the key with MurmurHash2, as Kafka's Java client does. New topics get this one.
     Murmur2,
 }
 
@@ -31,13 +32,13 @@ impl Partitioner {
         }
     }
 
-    /// Returns whether this is the default partitioner.
+    /// Returns whether this is the partitioner that stored settings leave unstated.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
 }
 
-/// Returns the partition for a key. The key's CRC-32C is mixed with the MurmurHash3 finalizer, then
+/// Returns a key's partition under [`Partitioner::Crc32c`]. The key's CRC-32C is mixed with the MurmurHash3 finalizer, then
 /// taken modulo the number of partitions. Without the mixing, keys of one or two characters would
 /// cluster in a few partitions.
 pub fn partition_of_key(key: &[u8], partitions: u32) -> u32 {

@@ -79,7 +79,7 @@ pub struct StoredConfig {
 }
 
 impl StoredConfig {
-    /// Returns the default settings with the given replication factor and `min_isr`.
+    /// Returns the settings that state only a replication factor and `min_isr`.
     pub fn with_copies(replication_factor: u32, min_isr: u32) -> Self {
         Self {
             replication_factor,
@@ -96,7 +96,7 @@ impl StoredConfig {
             kafka_settings: BTreeMap::new(),
             retention_groups: BTreeSet::new(),
             index_keys: false,
-            value_format: ValueFormat::Auto,
+            value_format: ValueFormat::Legacy,
             key_format: KeyFormat::Auto,
             validation: Validation::Off,
             schema: None,

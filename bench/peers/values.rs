@@ -39,7 +39,7 @@ pub(crate) fn random(length: usize, seed: u32) -> Vec<u8> {
 /// Generates values that each contain a number. The number determines the rest of the value, so a
 /// reader can check every byte.
 ///
-/// Each value is a JSON string, which reaches readers unchanged in every protocol and response
+/// Each value is a JSON array of one string, which reaches readers unchanged in every protocol and response
 /// format.
 pub(crate) struct Numbered {
     length: usize,
@@ -52,7 +52,7 @@ const DIGITS: usize = 16;
 const FILLERS: u16 = 65_521;
 
 impl Numbered {
-    /// Creates values of this length, which includes the quotes and the number.
+    /// Creates values of this length, which includes the brackets, the quotes and the number.
     pub(crate) fn new(length: usize) -> Self {
         let letters = random(usize::from(FILLERS) + length, 0)
             .iter()
@@ -63,15 +63,15 @@ impl Numbered {
 
     fn filler(&self, number: u64) -> &[u8] {
         let start = usize::try_from(number % u64::from(FILLERS)).expect("16 bits");
-        &self.letters[start..start + self.length - DIGITS - 2]
+        &self.letters[start..start + self.length - DIGITS - 4]
     }
 
     /// Returns the value with this number.
     pub(crate) fn value(&self, number: u64) -> Vec<u8> {
         [
-            format!("\"{number:016x}").as_bytes(),
+            format!("[\"{number:016x}").as_bytes(),
             self.filler(number),
-            b"\"",
+            b"\"]",
         ]
         .concat()
     }
@@ -83,8 +83,8 @@ impl Numbered {
     /// that number.
     pub(crate) fn number(&self, value: &[u8]) -> anyhow::Result<u64> {
         let text = value
-            .strip_prefix(b"\"")
-            .and_then(|rest| rest.strip_suffix(b"\""));
+            .strip_prefix(b"[\"")
+            .and_then(|rest| rest.strip_suffix(b"\"]"));
         let (digits, filler) = text
             .and_then(|text| text.split_at_checked(DIGITS))
             .context("a corrupt value")?;

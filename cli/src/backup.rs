@@ -42,7 +42,10 @@ use crate::signals::say;
 use catalog::{Summary, shown_pruned};
 use clap::Args;
 use destination::Destination;
-use format::{FORMAT_STORED, chunked, is_extended_queue, is_extended_topic, needs_queue_format};
+use format::{
+    FORMAT_STORED, chunked, is_extended_queue, is_extended_topic, needs_level_11,
+    needs_queue_format,
+};
 use indicatif::{HumanBytes, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use manifest::{at_path, now};
 use outage::Outage;
@@ -468,6 +471,9 @@ async fn plan(outage: &Outage<'_>, named: &[String]) -> Result<Manifest, Failure
     let mut topics = manifest.topics.iter();
     if topics.any(|it| needs_level_10(&it.config)) || settings.any(needs_queue_format) {
         manifest.extend_format_for_queues();
+    }
+    if manifest.topics.iter().any(|it| needs_level_11(&it.config)) {
+        manifest.extend_format_for_level_11();
     }
     Ok(manifest)
 }

@@ -130,10 +130,10 @@ impl Connection {
         }
         config.retry.deadline = patience;
         if let Some(file) = &destination.ca_file {
-            let pem = std::fs::read(file).map_err(|error| {
+            let pem = pubsub_client::text::read_file(file).map_err(|error| {
                 Failure::usage(format!("can't read {}: {error}", file.display()))
             })?;
-            config.ca_pem.push(pem);
+            config.ca_pem.push(pem.into_bytes());
         }
         let client = Client::with_config(&urls, config)
             .map_err(|error| Failure::usage(error.to_string()))?;

@@ -154,7 +154,7 @@ fn scram_user(argument: &str) -> Result<ScramUser, Failure> {
     let (name, file) = argument.split_once('=').ok_or_else(|| {
         Failure::usage("--scram-user takes NAME=FILE, where the file holds the password")
     })?;
-    let text = pubsub_client::credentials::read_text(file.as_ref()).map_err(|error| {
+    let text = pubsub_client::text::read_file(file.as_ref()).map_err(|error| {
         Failure::local(format!("cannot read the password file of {name}: {error}"))
     })?;
     Ok(ScramUser::new(name, text.trim_end_matches(['\r', '\n'])))

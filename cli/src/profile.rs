@@ -4,7 +4,7 @@ use crate::exit::Failure;
 use crate::output::{self, OutputArgs, or_dash, table};
 use clap::Subcommand;
 use pubsub_client::brokers::parse_list;
-use pubsub_client::credentials::read_text;
+use pubsub_client::text::read_file;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -160,7 +160,7 @@ impl Profiles {
         let Some(file) = path().filter(|file| file.exists()) else {
             return Ok(Self::default());
         };
-        let loaded = read_text(&file).and_then(|text| {
+        let loaded = read_file(&file).and_then(|text| {
             serde_yaml::from_str(&text)
                 .map_err(|error| std::io::Error::new(ErrorKind::InvalidData, error))
         });

@@ -13,7 +13,6 @@ use crate::signals::{say, stop_signal};
 use crate::subscribe::start::moment;
 use crate::work::time_or_zero;
 use clap::{Args, ValueEnum};
-use encoding_rs::Encoding;
 use failed::{Failed, settle};
 use lines::{Bad, Line, Lines, Reading};
 use pubsub_client::producer::{
@@ -49,7 +48,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const EXAMPLES: &str = "\
 Examples:
   pubsub publish demo-topic hello                one record
-  seq 1 100000 | pubsub publish demo-topic       each line becomes a JSON string
+  seq 1 100000 | pubsub publish demo-topic       each line becomes a record of text
   echo '{\"n\": 1}' | pubsub publish demo-topic --json
   pubsub publish demo-topic --file events.ndjson --json --key sensor-7 --header source=lab
   pubsub publish demo-topic --file report.pdf --whole --bytes
@@ -71,7 +70,7 @@ pub(crate) struct PublishArgs {
     /// The topic
     topic: String,
     /// Values to publish, one record each. If you give no value, or give `-`, each line of standard input becomes a record
-    #[arg(value_name = "VALUE", allow_negative_numbers = true, conflicts_with_all = ["file", "whole", "encoding"])]
+    #[arg(value_name = "VALUE", allow_negative_numbers = true, conflicts_with_all = ["file", "whole"])]
     values: Vec<OsString>,
     /// Key for every record; records with the same key stay in order
     #[arg(long)]
@@ -104,9 +103,6 @@ pub(crate) struct PublishArgs {
     /// Start at this line, or at this element of a JSON array; the first is 1
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..), hide_default_value = true)]
     from_line: u64,
-    /// Encoding of the input, such as windows-1252 [default: UTF-8, unless the input's byte-order mark indicates another encoding]
-    #[arg(long, value_name = "NAME", value_parser = encoding, conflicts_with = "bytes")]
-    encoding: Option<&'static Encoding>,
     /// Publish at most this many records per second
     #[arg(long, value_name = "N", value_parser = rate)]
     rate: Option<f64>,
@@ -184,14 +180,6 @@ fn header(text: &str) -> Result<(String, String), String> {
     }
 }
 
-fn encoding(name: &str) -> Result<&'static Encoding, String> {
-    Encoding::for_label(name.as_bytes()).ok_or_else(|| {
-        format!(
-            "{name:?} is not a known encoding: use one such as windows-1252, utf-16le or shift_jis"
-        )
-    })
-}
-
 fn rate(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(rate) if rate.is_finite() && rate > 0.0 => Ok(rate),
@@ -248,7 +236,6 @@ pub(crate) async fn run(mut args: PublishArgs) -> Result<(), Failure> {
     let reading = Reading {
         whole: args.whole,
         binary: args.bytes,
-        encoding: args.encoding,
         from_line: args.from_line,
         arrays: args.records,
     };

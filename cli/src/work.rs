@@ -42,10 +42,11 @@ Examples:
   pubsub group set mailers --topic orders --max-attempts 5          change attempts and timeouts
 
 Everything after --exec is the command, so that option comes last. The command runs once for each record,
-without a shell. The command receives the record's value on standard input. Text and binary values
-are passed unchanged, and other values are passed as JSON. The record's metadata is in environment variables:
+without a shell. The command receives the record's value on standard input, exactly as it was
+published. The record's metadata is in environment variables:
   PUBSUB_TOPIC, PUBSUB_GROUP, PUBSUB_PARTITION, PUBSUB_OFFSET, PUBSUB_TIMESTAMP_MS
   PUBSUB_KEY       unset for a record without a key; PUBSUB_KEY_ENCODING=base64 if the key is binary
+  PUBSUB_TOMBSTONE true for a record without a value, whose input is empty
   PUBSUB_HEADERS   a JSON object
   PUBSUB_ATTEMPT   1 on the first attempt
   TRACEPARENT      the record's trace context, if it has one; also TRACESTATE

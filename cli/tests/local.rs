@@ -268,16 +268,8 @@ fn a_file_that_fails_at_a_line_says_how_to_go_on_from_there() {
     ] {
         assert!(said.contains(part), "{part}: {said}");
     }
-    let rest = [
-        "publish",
-        "t",
-        "--file",
-        path,
-        "--from-line",
-        "3",
-        "--encoding",
-        "windows-1252",
-    ];
+    cluster.file("lines.txt", "a\nb\nü\nd\n".as_bytes());
+    let rest = ["publish", "t", "--file", path, "--from-line", "3"];
     cluster.done(&rest, b"");
     assert_eq!(cluster.values("t", 4), ["a", "b", "ü", "d"]);
     // The broker rejects a record in the middle of a batch.

@@ -4,7 +4,7 @@ use crate::peer_auth::PeerSecret;
 use crate::ticket;
 use pubsub_api::access::Subject;
 use reqwest::header::HeaderValue;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
@@ -96,7 +96,7 @@ impl Credentials {
             }
             Self::File(file) => {
                 let name = file.display();
-                match read_text(file) {
+                match crate::text::read_file(file) {
                     Err(error) => Some(format!("can't read {name} (PUBSUB_TOKEN_FILE): {error}")),
                     Ok(token) if is_sendable(&token) => None,
                     Ok(_) => Some(format!(
@@ -123,7 +123,7 @@ impl Credentials {
             Self::None => None,
             Self::Token(token) => Some(token.trim_start_matches(BYTE_ORDER_MARK).to_owned()),
             // If the file is unreadable, send no token and let the broker report the error.
-            Self::File(file) | Self::Pod(file) => read_text(file).ok(),
+            Self::File(file) | Self::Pod(file) => crate::text::read_file(file).ok(),
             Self::Secret(secret) => {
                 Some(ticket::issue(secret, Subject::Administrator, TICKET_LIFE))
             }
@@ -134,28 +134,6 @@ impl Credentials {
 fn is_sendable(token: &str) -> bool {
     let token = token.trim_start_matches(BYTE_ORDER_MARK).trim();
     token.bytes().all(|byte| byte.is_ascii_graphic())
-}
-
-/// Reads a text file without its byte-order mark. Editors on Windows write one, and PowerShell
-/// writes UTF-16.
-///
-/// # Errors
-/// Fails if the file cannot be read, or is not text.
-#[doc(hidden)]
-pub fn read_text(file: &Path) -> std::io::Result<String> {
-    let bytes = std::fs::read(file)?;
-    let utf16 = |decode: fn([u8; 2]) -> u16| {
-        let (units, _) = bytes.as_chunks();
-        String::from_utf16(&Vec::from_iter(units.iter().copied().map(decode))).ok()
-    };
-    let text = match bytes[..] {
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8(bytes).ok(),
-    };
-
-    let text = text.ok_or_else(|| std::io::Error::other("it is not UTF-8 or UTF-16 text"))?;
-    Ok(text.trim_start_matches(BYTE_ORDER_MARK).to_owned())
 }
 
 /// Returns whether a URL's host is a name that only a Kubernetes cluster's DNS resolves.

@@ -56,6 +56,8 @@ mod spans;
 #[doc(hidden)]
 pub mod stop;
 mod tenants;
+#[doc(hidden)]
+pub mod text;
 pub mod ticket;
 mod tokens;
 pub mod trace;

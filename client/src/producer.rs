@@ -564,11 +564,7 @@ impl Producer {
         } else {
             Effect::Once
         };
-        let partitioner = self
-            .lanes
-            .as_ref()
-            .map(|lanes| lanes.partitioner())
-            .filter(|known| !known.is_default());
+        let partitioner = self.lanes.as_ref().and_then(|lanes| lanes.partitioner());
         let delay = self.config.delay.filter(|_| self.deliver_at_ms.is_none());
         Request::new(
             Method::POST,

@@ -5,7 +5,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use pubsub_api::limits::RECORD_BYTES_MAX;
 pub use pubsub_api::record::KafkaForm;
-use pubsub_api::wire::client::{Encoding, PublishRecord};
+use pubsub_api::wire::client::{Encoding, PublishRecord, ReadRecord};
 use serde::Serialize;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
@@ -277,6 +277,28 @@ impl NewRecord {
             headers: self.headers.as_deref(),
             value_encoding: self.value_encoding,
         }
+    }
+}
+
+impl TryFrom<&ReadRecord> for NewRecord {
+    type Error = base64::DecodeError;
+
+    /// Copies the key, value and headers of a record that was read. Fails if the key is not the
+    /// base64 that its encoding announces.
+    fn try_from(record: &ReadRecord) -> Result<Self, Self::Error> {
+        let key = match (&record.key, record.key_encoding) {
+            (None, _) => None,
+            (Some(key), None) => Some(key.clone().into_bytes()),
+            (Some(key), Some(Encoding::Base64)) => Some(BASE64_STANDARD.decode(key)?),
+        };
+        Ok(Self {
+            key,
+            value: record.value.clone(),
+            value_encoding: record.value_encoding,
+            headers: Some(record.headers.clone()).filter(|headers| headers.get() != "{}"),
+            kafka: None,
+            is_json_null: record.json_null,
+        })
     }
 }
 

@@ -122,7 +122,7 @@ pub struct TopicSpec {
     /// Whether brokers index the records of each key, so that reads by key need not scan the topic. Not allowed with the cleanup policy Compact.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub index_keys: bool,
-    /// How values are returned over HTTP, and what validation requires of them. Defaults to Auto.
+    /// How values are returned over HTTP, and what validation requires of them. If omitted, a new topic uses Auto, or Json with a schema, and an existing topic keeps its format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "value_format_schema")]
     pub value_format: Option<ValueFormat>,
@@ -130,11 +130,11 @@ pub struct TopicSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "key_format_schema")]
     pub key_format: Option<KeyFormat>,
-    /// Whether a value that does not match valueFormat or schema is reported or rejected. Defaults to None. Requires the valueFormat Json or Text.
+    /// Whether a value that does not match valueFormat or schema is reported or rejected. Defaults to Enforce for a new schema, and otherwise to None. Requires the valueFormat Json or Text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "validation_schema")]
     pub validation: Option<Validation>,
-    /// The JSON Schema of the values, of at most 32 KiB. Requires the valueFormat Json, and has an effect only with validation.
+    /// The JSON Schema of the values, of at most 32 KiB. Implies the valueFormat Json.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "any_object_schema")]
     pub schema: Option<formats::Schema>,
@@ -148,7 +148,7 @@ pub struct TopicSpec {
     /// Compression that brokers apply to uncompressed record batches. Producers can compress batches regardless of this setting.
     #[serde(default)]
     pub compression: Compression,
-    /// How a record's key selects its partition. Murmur2 agrees with Kafka's Java client. If omitted, a new topic uses Crc32c and an existing topic keeps its partitioner.
+    /// How a record's key selects its partition. Murmur2 agrees with Kafka's Java client. If omitted, a new topic uses Murmur2 and an existing topic keeps its partitioner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "partitioner_schema")]
     pub partitioner: Option<Partitioner>,

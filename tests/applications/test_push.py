@@ -78,10 +78,11 @@ def test_every_kind_of_value_is_a_cloudevent(client, topic, endpoint, work):
 
     requests = sorted(endpoint.requests, key=lambda request: int(request.headers["pubsub-offset"]))
     events = [event_of(request) for request in requests]
-    assert [request.body for request in requests[1:]] == ["héllo".encode(), b"\x00\xff", b"null", b""]
+    assert [request.body for request in requests[1:]] == ["héllo".encode(), b"\x00\xff", b"", b""]
+    assert ["pubsub-tombstone" in request.headers for request in requests] == [False, False, False, True, False]
     assert events[0].get_data() == {"total": 12}
     text, binary = "text/plain; charset=utf-8", "application/octet-stream"
-    assert [event.get_datacontenttype() for event in events] == ["application/json", text, binary, "application/json", text]
+    assert [event.get_datacontenttype() for event in events] == ["application/json", text, binary, binary, text]
     assert [event.get_extension("partitionkey") for event in events] == [key, None, None, None, None]
     exact = [unquote_to_bytes(request.headers["pubsub-key"]) for request in requests[:4]]
     assert exact == [key.encode(), b"\xff\x00", b"line\r\nbreak", b""]

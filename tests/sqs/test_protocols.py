@@ -100,12 +100,12 @@ def test_a_json_topic_becomes_a_queue_and_keeps_its_records_for_other_readers(si
 def test_a_value_that_sqs_cannot_have_names_its_encoding(site: Deployment) -> None:
     url = site.create("binary")
     producer = Producer(kafka_settings(site))
-    for value in (b"\xff\x00", None):
+    for value in (b"\xff\x00", b"", None):
         producer.produce("binary", value)
     assert producer.flush(30) == 0
 
-    found = [(it["Body"], it["MessageAttributes"]["Pubsub.Encoding"]["StringValue"]) for it in receive(site.sqs, url, 2)]
-    assert found == [("/wA=", "base64"), ("null", "empty")]
+    found = [(it["Body"], it["MessageAttributes"]["Pubsub.Encoding"]["StringValue"]) for it in receive(site.sqs, url, 3)]
+    assert found == [("/wA=", "base64"), ("null", "empty"), ("null", "tombstone")]
 
 
 def test_the_largest_message_survives_a_delay_and_its_dead_letter_queue(site: Deployment) -> None:

@@ -197,6 +197,6 @@ class LargeBatches(Load):
     def check(self) -> str:
         over_kafka = [(message.offset(), message.value()) for message in read(self.deployment, "large", 0)]
         assert_same(self.acknowledged, over_kafka, "large batches")
-        over_http = [(record["offset"], b"%d" % record["value"]) for record in self.deployment.records("large")]
+        over_http = [(record["offset"], str(record["value"]).encode()) for record in self.deployment.records("large")]
         assert_same(self.acknowledged, over_http, "large batches over HTTP")
         return f"{len(self.acknowledged)} of {self.sent} records in large batches accepted"

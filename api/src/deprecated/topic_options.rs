@@ -204,7 +204,7 @@ mod tests {
         .unwrap();
         let settings = TopicSettings::like(&config);
         let options = TopicOptions::like(&config);
-        let patch = TopicPatch::like(&config);
+        let patch = TopicPatch::like(&config).with_value_format(None);
 
         assert_eq!(
             serde_json::to_string(&WithOptions::new(&settings, options.clone())).unwrap(),

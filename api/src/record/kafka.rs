@@ -9,7 +9,7 @@ mod suffix;
 pub(super) mod timestamps;
 mod writer;
 
-use super::marks::{Conversion, QUOTED_MARK, TEXT_MARK};
+use super::marks::{Conversion, SCALAR_MARK, TEXT_MARK};
 use super::{
     Batch, BatchBuilder, BatchError, FRAME_BYTES, HEADER_BYTES, Producer, ValueKind,
     check_json_text, crc,
@@ -150,8 +150,8 @@ impl<'a> KafkaRecord<'a> {
             raw.get().len() == value.len() || (is_marked && raw.get().starts_with(['{', '[']))
         });
         if is_json && check_json_text(value).is_ok() {
-            let json = match is_marked && text.starts_with('"') {
-                true => [value, &[QUOTED_MARK]].concat().into(),
+            let json = match is_marked && !text.trim_start().starts_with(['{', '[']) {
+                true => [value, &[SCALAR_MARK]].concat().into(),
                 false => value.into(),
             };
             return (headers, ValueKind::Json, json);

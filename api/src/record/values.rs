@@ -1,7 +1,7 @@
 //! The bytes of values, and what readers get for them in each format.
 
 use super::json::is_json;
-use super::marks::{QUOTED_MARK, TEXT_MARK};
+use super::marks::{SCALAR_MARK, TEXT_MARK};
 use super::{Batch, BatchError, Record, ValueKind, kafka, large};
 use crate::wire::formats::ValueFormat;
 use std::borrow::Cow;
@@ -12,12 +12,10 @@ pub type TypedValue<'a> = (ValueKind, Cow<'a, [u8]>);
 impl<'a> Record<'a> {
     /// Returns what a Kafka consumer receives as the value. `None` for a tombstone.
     pub fn value_bytes(&self) -> Option<Cow<'a, [u8]>> {
-        match (self.kind, self.value) {
-            (ValueKind::None, _) => None,
-            (ValueKind::Json, [b'"', .., TEXT_MARK]) => {
-                Some(self.string().unwrap_or(self.value.into()))
-            }
-            _ => Some(self.unmarked_value().into()),
+        match self.kind {
+            ValueKind::None => None,
+            ValueKind::Json if self.is_text() => Some(self.string().unwrap_or(self.value.into())),
+            ValueKind::Json | ValueKind::Bytes => Some(self.unmarked_value().into()),
         }
     }
 
@@ -35,33 +33,91 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// Returns the value without the mark that a string may have.
+    /// Returns the value without the mark that it may have.
     pub fn unmarked_value(&self) -> &'a [u8] {
-        match (self.kind, self.value) {
-            (ValueKind::Json, [b'"', .., TEXT_MARK | QUOTED_MARK]) => self.value.trim_ascii_end(),
-            _ => self.value,
+        match self.is_text() || self.is_kafka_scalar() {
+            true => self.value.trim_ascii_end(),
+            false => self.value,
         }
+    }
+
+    /// Returns the value as brokers before 0.6.0 expect it, who know marks only on strings.
+    pub fn value_with_string_marks(&self) -> &'a [u8] {
+        match self.value {
+            [b'"', ..] => self.value,
+            _ => self.unmarked_value(),
+        }
+    }
+
+    /// Returns whether the value is a string whose bytes are its text.
+    fn is_text(&self) -> bool {
+        self.kind == ValueKind::Json && matches!(self.value, [b'"', .., TEXT_MARK])
+    }
+
+    /// Returns whether the value is Kafka text that parses as JSON, but is no object or array.
+    fn is_kafka_scalar(&self) -> bool {
+        self.kind == ValueKind::Json
+            && self.value.ends_with(&[SCALAR_MARK])
+            && !matches!(self.value.trim_ascii_start(), [b'{' | b'[', ..])
+    }
+
+    /// Returns a value that was published over HTTP as a topic with this format stores it.
+    pub fn stored_in(&self, format: ValueFormat) -> TypedValue<'a> {
+        let is_string = self.kind == ValueKind::Json && self.value.starts_with(b"\"");
+        let converted = match format {
+            ValueFormat::Legacy | ValueFormat::Json => None,
+            ValueFormat::Auto => {
+                is_string.then(|| (self.kind, [self.value, &[TEXT_MARK]].concat().into()))
+            }
+            ValueFormat::Text | ValueFormat::Bytes => {
+                self.string().map(|text| (ValueKind::Bytes, text))
+            }
+        };
+        converted.unwrap_or((self.kind, self.value.into()))
     }
 
     /// Returns the value as a reader gets it in a format.
     pub fn value_in(&self, format: ValueFormat) -> TypedValue<'a> {
-        let auto = match self.kind {
+        let unconverted = match self.kind {
             ValueKind::Json => (self.kind, self.value.trim_ascii().into()),
             ValueKind::None | ValueKind::Bytes => (self.kind, self.value.into()),
         };
         let is_json = self.kind == ValueKind::Json;
-        let is_own_json = is_json && !self.value.ends_with(&[b'"', TEXT_MARK]);
         let is_string_for_text = is_json && matches!(self.value, [b'"', .., b'"' | TEXT_MARK]);
+        let as_text = || self.value_bytes().map(|bytes| self.as_text(bytes));
 
         let converted = match format {
-            ValueFormat::Auto => None,
-            ValueFormat::Json if is_own_json => None,
+            ValueFormat::Auto if self.is_kafka_scalar() => as_text(),
+            ValueFormat::Auto | ValueFormat::Legacy => None,
+            ValueFormat::Json if is_json && !self.is_text() => None,
             ValueFormat::Json => self.value_bytes().and_then(as_json),
             ValueFormat::Text if is_string_for_text => None,
-            ValueFormat::Text => self.value_bytes().map(|bytes| self.as_text(bytes)),
+            ValueFormat::Text => as_text(),
             ValueFormat::Bytes => self.value_bytes().map(|bytes| (ValueKind::Bytes, bytes)),
         };
-        converted.unwrap_or(auto)
+        converted.unwrap_or(unconverted)
+    }
+
+    /// Returns the white space that the producer sent before and after the JSON that a reader gets
+    /// in a format. Returns `None` if the reader can tell without it what was sent: the text of a
+    /// string, or any other JSON as it is.
+    pub fn padding_in(&self, format: ValueFormat) -> Option<[String; 2]> {
+        let (ValueKind::Json, json) = self.value_in(format) else {
+            return None;
+        };
+        // Only in the format `json` did a publisher mean the quotes of its string.
+        if format != ValueFormat::Json && self.kind == ValueKind::Json && *self.value == *json {
+            return None;
+        }
+
+        let bytes = self.value_bytes()?;
+        let needs_nothing = bytes.len() == json.len() && !json.starts_with(b"\"");
+        if needs_nothing || *bytes.trim_ascii() != *json {
+            return None;
+        }
+        let start = bytes.len() - bytes.trim_ascii_start().len();
+        let around = [&bytes[..start], &bytes[start + json.len()..]];
+        Some(around.map(|space| String::from_utf8_lossy(space).into_owned()))
     }
 
     fn as_text(&self, bytes: Cow<'a, [u8]>) -> TypedValue<'a> {

@@ -212,9 +212,23 @@ pub struct ReadRecord {
     /// If `base64`, the value is binary data and `value` is base64-encoded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value_encoding: Option<Encoding>,
+    /// Present and true if the value is the JSON `null`, and not missing as in a tombstone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub json_null: bool,
+    /// Only in a take, if the value's bytes are this JSON with white space around it, or this string with its quotes: the white space before and after it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<String>>))]
+    pub value_padding: Option<Box<[String; 2]>>,
     /// The record's headers, as a JSON object.
     #[cfg_attr(feature = "openapi", schema(value_type = std::collections::BTreeMap<String, serde_json::Value>))]
     pub headers: Box<RawValue>,
+}
+
+impl ReadRecord {
+    /// Returns whether the record has no value, which deletes its key in a compacted topic.
+    pub fn is_tombstone(&self) -> bool {
+        self.value.get() == "null" && !self.json_null
+    }
 }
 
 /// A consumer's progress in one partition.
@@ -490,6 +504,9 @@ macro_rules! flat_record {
             key_encoding: Option<Encoding>,
             value: Box<RawValue>,
             value_encoding: Option<Encoding>,
+            #[serde(default)]
+            json_null: bool,
+            value_padding: Option<Box<[String; 2]>>,
             headers: Box<RawValue>,
         }
 
@@ -503,6 +520,8 @@ macro_rules! flat_record {
                     key_encoding: flat.key_encoding,
                     value: flat.value,
                     value_encoding: flat.value_encoding,
+                    json_null: flat.json_null,
+                    value_padding: flat.value_padding,
                     headers: flat.headers,
                 };
                 Self { $($field: flat.$field,)+ record }

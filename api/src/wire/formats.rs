@@ -9,7 +9,8 @@ use std::sync::Arc;
 /// The `type` of the validation error for a value that does not match its topic's format or schema.
 pub const INVALID_VALUE: &str = "invalid_value";
 
-/// Declares a setting that has one of several names. The first is the default.
+/// Declares a setting that has one of several names. The first is the one that stored settings
+/// leave unstated.
 macro_rules! named_setting {
     (
         $(#[$doc:meta])* $type:ident, $usage:literal;
@@ -37,7 +38,7 @@ macro_rules! named_setting {
                 }
             }
 
-            /// Returns whether this is the default.
+            /// Returns whether stored settings leave this one unstated.
             pub fn is_default(&self) -> bool {
                 *self == Self::$default
             }
@@ -65,8 +66,10 @@ macro_rules! named_setting {
 
 named_setting! {
     /// How values are returned over HTTP. Kafka consumers always get the stored bytes.
-    ValueFormat, "use auto, json, text or bytes";
-    /// As it was published over HTTP. A Kafka value is JSON if it parses, otherwise a string if it is UTF-8, otherwise base64.
+    ValueFormat, "use auto, json, text, bytes or legacy";
+    /// The format of topics that were created without one up to release 0.5.0, and of settings that name none. Like `auto`, but any Kafka value that parses is JSON, and a string that is published over HTTP keeps its quotes.
+    Legacy = "legacy",
+    /// As it was published over HTTP. A Kafka value is JSON if it is an object or an array, otherwise a string if it is UTF-8, otherwise base64. New topics get this format.
     Auto = "auto",
     /// As JSON if the bytes are valid JSON, and otherwise like `auto`.
     Json = "json",
@@ -97,9 +100,9 @@ named_setting! {
 }
 
 impl ValueFormat {
-    /// Returns whether a string that is published over HTTP is stored without quotes and escapes.
-    pub fn stores_bare_strings(self) -> bool {
-        matches!(self, Self::Text | Self::Bytes)
+    /// Returns whether this format is a topic's because it declares none.
+    pub fn is_undeclared(self) -> bool {
+        matches!(self, Self::Legacy | Self::Auto)
     }
 }
 

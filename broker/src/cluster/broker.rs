@@ -363,6 +363,11 @@ impl Broker {
         self.reaches_level(feature.level())
     }
 
+    /// Returns whether this broker has asked for the level of a feature, as it does by default.
+    pub(crate) fn has_requested(&self, feature: Feature) -> bool {
+        self.inner.needs_level.load(Ordering::Relaxed) >= feature.level()
+    }
+
     /// Like [`Self::reaches`], for all features of a level.
     pub(crate) fn reaches_level(&self, level: u16) -> bool {
         let reached = self

@@ -88,7 +88,7 @@ fn complete_commit(document: &mut utoipa::openapi::OpenApi) {
     }
 }
 
-/// Adds `json_null` to the schemas of records, whose released types cannot have it.
+/// Adds `json_null` to the schemas of all records, including those to publish.
 fn complete_records(document: &mut utoipa::openapi::OpenApi) {
     let about =
         "Present and true if the value is the JSON `null`, and not missing as in a tombstone.";

@@ -68,7 +68,7 @@ const UNPLACED: Placed = Placed {
         ("partition" = Option<u32>, Query, minimum = 0, description = "Target partition; default: by the key's hash, or round-robin \
             without a key"),
         ("partitioner" = Option<String>, Query, description = "The partitioner with which the client chose `partition`: \
-            `crc32c` or `murmur2`. If it is the topic's, the broker does not check that the keys belong to that partition"),
+            `crc32c` or `murmur2`. If it is not the topic's, a key that belongs to another partition is refused"),
         ("delay_ms" = Option<u64>, Query, minimum = 0, maximum = 2592000000_u64, description = "Delay before the records can be read, in milliseconds, up to 30 days; 0 publishes immediately"),
         ("deliver_at_ms" = Option<i64>, Query, minimum = 0, description = "Time at which the records can be read, in milliseconds \
             since 1970, up to 30 days ahead; a past time is due at once. Not with `delay_ms`"),

@@ -34,6 +34,7 @@ use pubsub_core::peer::{Applied, Change, TopicChange};
 use pubsub_core::record::raises_record_limit;
 use pubsub_core::wire::admin::{TopicCreation, TopicPatch};
 use pubsub_core::wire::error::{FieldError, Problem, ProblemCode};
+use pubsub_core::wire::formats::ValueFormat;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -214,7 +215,17 @@ async fn route(
 
     let _waiting = service.quotas.admit_changes(cx, changes.len())?;
 
+    // The first topics of a new cluster must not get the defaults of an older release.
+    if changes.iter().any(may_create_topic) && service.broker.has_requested(Feature::Release0_6) {
+        service.adopts(Feature::Release0_6).await;
+    }
+
     // An older controller could not decode such a change.
+    if changes.iter().any(names_legacy_format) {
+        service
+            .require_level(Feature::Release0_6, "the value_format legacy")
+            .await?;
+    }
     if changes.iter().any(declares_growth) {
         service
             .require_level(Feature::DeclaredGrowth, "the field grown")
@@ -585,6 +596,19 @@ fn retention_groups(change: &Change) -> Option<&BTreeSet<GroupId>> {
         TopicChange::Alter { settings, .. } => settings.retention_groups.as_ref(),
         _ => None,
     }
+}
+
+fn may_create_topic(change: &Change) -> bool {
+    match change {
+        Change::Topic { change, .. } => matches!(**change, TopicChange::Create { .. }),
+        Change::Mirror { change, .. } => matches!(change.action, Action::Follow(_)),
+        _ => false,
+    }
+}
+
+fn names_legacy_format(change: &Change) -> bool {
+    matches!(change, Change::Topic { .. })
+        && settings_of(change).is_some_and(|it| it.value_format == Some(ValueFormat::Legacy))
 }
 
 fn declares_growth(change: &Change) -> bool {

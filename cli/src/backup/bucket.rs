@@ -2,7 +2,9 @@
 //! chunks in `data/`.
 
 use super::encryption::{Key, OVERHEAD_BYTES, Undecrypted, decrypt};
-use super::format::{FORMAT_CHUNKED, FORMAT_CHUNKED_EXTENDED, FORMAT_CHUNKED_QUEUES};
+use super::format::{
+    FORMAT_CHUNKED, FORMAT_CHUNKED_EXTENDED, FORMAT_CHUNKED_LEVEL_11, FORMAT_CHUNKED_QUEUES,
+};
 use super::manifest::{Manifest, checksum};
 use super::s3::{self, StorageArgs, Store};
 use crate::exit::Failure;
@@ -337,6 +339,7 @@ impl Bucket {
             FORMAT_CHUNKED,
             FORMAT_CHUNKED_EXTENDED,
             FORMAT_CHUNKED_QUEUES,
+            FORMAT_CHUNKED_LEVEL_11,
         ]
         .contains(&version)
         {

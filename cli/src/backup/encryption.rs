@@ -37,7 +37,7 @@ impl Key {
     pub(super) fn load(file: Option<&Path>) -> Result<Option<Self>, Failure> {
         let (text, source) = match (file, std::env::var_os(VARIABLE)) {
             (Some(file), _) => {
-                let text = std::fs::read(file);
+                let text = pubsub_client::text::read_file(file).map(String::into_bytes);
                 (
                     text.map_err(|error| {
                         Failure::usage(format!("can't read --key-file: {error}"))

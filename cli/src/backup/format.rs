@@ -7,6 +7,7 @@
 use pubsub_core::access::{GrantSpec, Identity};
 use pubsub_core::backup::Progress;
 use pubsub_core::control::image::TopicConfig;
+use pubsub_core::wire::formats::ValueFormat;
 use pubsub_core::wire::tenants::Tenant;
 use pubsub_core::wire::work::WorkSettings;
 use serde::Serialize;
@@ -29,6 +30,10 @@ pub(super) const FORMAT_CHUNKED_EXTENDED: u32 = 5;
 pub(super) const FORMAT_STORED_QUEUES: u32 = 6;
 /// `FORMAT_CHUNKED` with queues or settings that release 0.4.0 does not know.
 pub(super) const FORMAT_CHUNKED_QUEUES: u32 = 7;
+/// `FORMAT_STORED` with content that release 0.5.0 does not know.
+pub(super) const FORMAT_STORED_LEVEL_11: u32 = 8;
+/// `FORMAT_CHUNKED` with content that release 0.5.0 does not know.
+pub(super) const FORMAT_CHUNKED_LEVEL_11: u32 = 9;
 /// The feature level that a cluster needs to restore version 4 or 5.
 pub(super) const EXTENDED_FEATURE_LEVEL: u16 = 9;
 /// The feature level that a cluster needs to restore version 6 or 7.
@@ -40,6 +45,7 @@ pub(super) fn chunked(version: u32) -> u32 {
         FORMAT_STORED => FORMAT_CHUNKED,
         FORMAT_STORED_EXTENDED => FORMAT_CHUNKED_EXTENDED,
         FORMAT_STORED_QUEUES => FORMAT_CHUNKED_QUEUES,
+        FORMAT_STORED_LEVEL_11 => FORMAT_CHUNKED_LEVEL_11,
         other => other,
     }
 }
@@ -118,6 +124,12 @@ const QUOTA_FIELDS: &[&str] = &[
 /// Returns whether a topic's settings need an extended format.
 pub(super) fn is_extended_topic(config: &TopicConfig) -> bool {
     has_other_fields(config, TOPIC_FIELDS)
+}
+
+/// Returns whether a topic needs version 8 or 9. Release 0.5.0 gives `auto` another meaning, and
+/// does not know how such a topic stores strings.
+pub(super) fn needs_level_11(config: &TopicConfig) -> bool {
+    config.value_format() == ValueFormat::Auto
 }
 
 /// Returns whether a queue's settings need an extended format.

@@ -2,14 +2,15 @@
 //! lists.
 
 use super::format::{
-    EXTENDED_FEATURE_LEVEL, FORMAT_CHUNKED, FORMAT_CHUNKED_EXTENDED, FORMAT_CHUNKED_QUEUES,
-    FORMAT_PLAIN, FORMAT_STORED, FORMAT_STORED_EXTENDED, FORMAT_STORED_QUEUES,
-    QUEUES_FEATURE_LEVEL,
+    EXTENDED_FEATURE_LEVEL, FORMAT_CHUNKED, FORMAT_CHUNKED_EXTENDED, FORMAT_CHUNKED_LEVEL_11,
+    FORMAT_CHUNKED_QUEUES, FORMAT_PLAIN, FORMAT_STORED, FORMAT_STORED_EXTENDED,
+    FORMAT_STORED_LEVEL_11, FORMAT_STORED_QUEUES, QUEUES_FEATURE_LEVEL,
 };
 use super::missing::Missing;
 use crate::exit::Failure;
 use pubsub_core::backup::chunks::Chunk;
 use pubsub_core::control::image::TopicConfig;
+use pubsub_core::feature::Feature;
 use pubsub_core::ids::{ClusterId, GroupId, Offset, TopicId};
 use pubsub_core::selector::Selector;
 use pubsub_core::wire::admin::TopicDescription;
@@ -327,12 +328,23 @@ impl Manifest {
         };
     }
 
+    /// Switches to the version for the content of feature level 11.
+    pub(super) fn extend_format_for_level_11(&mut self) {
+        self.extend_format_for_queues();
+        self.version = match self.version {
+            FORMAT_STORED_QUEUES => FORMAT_STORED_LEVEL_11,
+            FORMAT_CHUNKED_QUEUES => FORMAT_CHUNKED_LEVEL_11,
+            other => other,
+        };
+    }
+
     /// Returns the feature level of the content, unless brokers of release 0.3.0 can store it.
     pub(crate) fn feature_level(&self) -> Option<u16> {
         match self.version {
             _ if self.basic_content => None,
             FORMAT_STORED_EXTENDED | FORMAT_CHUNKED_EXTENDED => Some(EXTENDED_FEATURE_LEVEL),
             FORMAT_STORED_QUEUES | FORMAT_CHUNKED_QUEUES => Some(QUEUES_FEATURE_LEVEL),
+            FORMAT_STORED_LEVEL_11 | FORMAT_CHUNKED_LEVEL_11 => Some(Feature::Release0_6.level()),
             _ => None,
         }
     }
@@ -406,13 +418,15 @@ impl Manifest {
                     FORMAT_STORED,
                     FORMAT_STORED_EXTENDED,
                     FORMAT_STORED_QUEUES,
+                    FORMAT_STORED_LEVEL_11,
                 ]
                 .map(u64::from)
                 .contains(&version) => {}
             Some(version) => {
                 let text = format!(
                     "the backup has format version {version}, but in a directory this program reads only versions \
-                     {FORMAT_PLAIN}, {FORMAT_STORED}, {FORMAT_STORED_EXTENDED} and {FORMAT_STORED_QUEUES}"
+                     {FORMAT_PLAIN}, {FORMAT_STORED}, {FORMAT_STORED_EXTENDED}, {FORMAT_STORED_QUEUES} and \
+                     {FORMAT_STORED_LEVEL_11}"
                 );
                 return Err(wrong(text)
                     .hint("use the `pubsub` version that created the backup, or a newer one"));

@@ -2,7 +2,7 @@
 
 use super::destination::Destination;
 use super::failures::Failures;
-use super::format::{FORMAT_PLAIN, is_extended_topic};
+use super::format::{FORMAT_PLAIN, is_extended_topic, needs_level_11};
 use super::manifest::{Manifest, SavedTopic};
 use super::missing::Missing;
 use super::outage::Outage;
@@ -45,6 +45,9 @@ pub(super) async fn save(
         let mut configs = manifest.topics.iter().map(|topic| &topic.config);
         if configs.any(is_extended_topic) {
             manifest.extend_format();
+        }
+        if manifest.topics.iter().any(|it| needs_level_11(&it.config)) {
+            manifest.extend_format_for_level_11();
         }
     }
     unavailable.extend(save_topics(outage, to, manifest, bar, holds_schemas).await?);

@@ -165,7 +165,9 @@ pub(super) fn connect(bucket: &str, args: &StorageArgs) -> Result<Store, Failure
     if let Some(file) = settings.get("AWS_CA_BUNDLE") {
         let unusable =
             |why: String| Failure::usage(format!("can't use {file} (AWS_CA_BUNDLE): {why}"));
-        let pem = std::fs::read(file).map_err(|error| unusable(error.to_string()))?;
+        let pem = pubsub_client::text::read_file(file.as_ref())
+            .map(String::into_bytes)
+            .map_err(|error| unusable(error.to_string()))?;
         let all =
             Certificate::from_pem_bundle(&pem).map_err(|error| unusable(error.to_string()))?;
         options = all
@@ -221,7 +223,7 @@ fn add_profile(settings: &mut BTreeMap<String, String>) -> Result<(), Failure> {
         .map(PathBuf::from)
         .or_else(default);
     let text = file
-        .and_then(|file| std::fs::read_to_string(file).ok())
+        .and_then(|file| pubsub_client::text::read_file(&file).ok())
         .unwrap_or_default();
     let named = settings.get("AWS_PROFILE");
     let keys = profile(&text, named.map_or("default", String::as_str));

@@ -16,6 +16,7 @@ use pubsub_core::mirror::wire::{
     Action, Follow, ListedTopic, Listing, ModeChange, Position, StateChange, StateEdit,
 };
 use pubsub_core::mirror::{CopyStatus, Mode, Origin, Predecessor, promotion_stamp};
+use pubsub_core::wire::formats::ValueFormat;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
 
@@ -39,6 +40,8 @@ const HIDDEN: &str = "the source does not show the topic or its settings; check 
 const UNCLEAN: &str = "the source allows unclean elections, which can give an offset to another \
     record; turn them off for the source's topic, or for Kafka, accept that risk with \
     --source-allow-unclean-elections";
+/// An older target would give the strings of such a topic other bytes.
+const NEEDS_LEVEL_11: &str = "its value format needs feature level 11: upgrade the target first";
 const SWITCHED: &str = "other topics were promoted; to create mirrors, leave those out of --topic";
 const LEFT_WRITABLE: &str = "both clusters accept writes, because the source's topic was promoted \
     while the target's stayed writable; keep clients away from the target, save the records that \
@@ -209,12 +212,17 @@ impl Planner {
     }
 
     async fn plan_once(&mut self, source: &Source, target: &Cluster) -> Result<Plan, Failure> {
-        let sources = source.topics().await.map_err(Failure::of_source)?;
+        let mut sources = source.topics().await.map_err(Failure::of_source)?;
         let targets = target.list(true).await.map_err(|it| it.about("target"))?;
         if sources.cluster_id == targets.cluster_id.to_string() {
             return Err(Failure::usage(
                 "the source and the target are the same cluster",
             ));
+        }
+
+        let has_auto_format = targets.feature_level >= Feature::Release0_6.level();
+        if !matches!(source, Source::Pubsub(_)) {
+            choose_formats(&mut sources.topics, &targets, has_auto_format);
         }
 
         let mut plan = Plan {
@@ -253,6 +261,11 @@ impl Planner {
             let step = match self.step(topic, &origin, own, &targets) {
                 _ if own.is_some_and(|own| was_left_writable(topic, own, &targets)) => {
                     Step::Stop(permanent(LEFT_WRITABLE, None))
+                }
+                _ if topic.settings.config.value_format == ValueFormat::Auto
+                    && !has_auto_format =>
+                {
+                    Step::Stop(transient(NEEDS_LEVEL_11.to_owned()))
                 }
                 Step::Claim | Step::ClaimIfUnused if has_switched && is_ordinary(own) => {
                     Step::Stop(permanent(SWITCHED, None))
@@ -547,6 +560,23 @@ async fn check_unused(
         (true, false) => Step::Stop(being_checked()),
         (true, true) => Step::Claim,
     })
+}
+
+/// Gives the topics of Kafka, which has no value formats, the one that each has in the target, or
+/// would get there.
+fn choose_formats(topics: &mut [SourceTopic], targets: &Listing, has_auto_format: bool) {
+    let existing = targets.topics.iter();
+    let existing: BTreeMap<_, _> = existing
+        .map(|own| (&own.name, own.settings.config.value_format))
+        .collect();
+    let new = match has_auto_format {
+        true => ValueFormat::Auto,
+        false => ValueFormat::Legacy,
+    };
+
+    for topic in topics {
+        topic.settings.config.value_format = existing.get(&topic.name).copied().unwrap_or(new);
+    }
 }
 
 /// Returns the change that copies the source's settings, if the mirror's differ.

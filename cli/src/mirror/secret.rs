@@ -25,7 +25,7 @@ impl Secret {
     pub(super) fn current(&self) -> Result<String, String> {
         match self {
             Self::Text(text) => Ok(text.clone()),
-            Self::File(file) => pubsub_client::credentials::read_text(file)
+            Self::File(file) => pubsub_client::text::read_file(file)
                 .map(|text| text.trim_end_matches(['\r', '\n']).to_owned())
                 .map_err(|error| format!("can't read {}: {error}", file.display())),
         }

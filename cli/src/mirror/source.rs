@@ -58,7 +58,8 @@ impl Source {
             Failure::usage("name the cluster to copy with --source or PUBSUB_SOURCE")
         })?;
         let read = |file: &PathBuf| {
-            std::fs::read(file)
+            pubsub_client::text::read_file(file)
+                .map(String::into_bytes)
                 .map_err(|error| Failure::usage(format!("can't read {}: {error}", file.display())))
         };
         let ca_pem = args.source_ca_file.as_ref().map(read).transpose()?;

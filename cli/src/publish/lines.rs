@@ -6,7 +6,7 @@ mod source;
 use super::recipe::Refusal;
 use crate::exit::Failure;
 use array::Elements;
-use encoding_rs::Encoding;
+use pubsub_client::text::Decoded;
 use source::Source;
 use std::ffi::OsString;
 use std::fs::File;
@@ -33,16 +33,13 @@ pub(super) struct Reading {
     pub(super) whole: bool,
     /// Treat the input as binary: split it at line feeds, but do not decode it as text.
     pub(super) binary: bool,
-    /// The encoding of text that has no byte-order mark; UTF-8 if not given.
-    pub(super) encoding: Option<&'static Encoding>,
     /// Lines before this one are skipped. The first line is 1.
     pub(super) from_line: u64,
     /// If the input is a JSON array, its elements are the lines.
     pub(super) arrays: bool,
 }
 
-/// One line without its line ending. Text has been converted to UTF-8. Input that is assumed to be
-/// UTF-8 already is not validated.
+/// One line without its line ending. Text has been converted to UTF-8.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Line {
     /// The line number, starting at 1; 0 means the whole input.
@@ -128,6 +125,10 @@ impl Lines {
 }
 
 fn read(source: impl Read, reading: Reading, chunks: &mpsc::Sender<Chunk>, is_array: &AtomicBool) {
+    let source: Box<dyn Read> = match reading.binary {
+        true => Box::new(source),
+        false => Box::new(Decoded::new(source)),
+    };
     let mut source = Source::new(source, reading);
     match if reading.arrays {
         source.begins_array()
@@ -137,8 +138,7 @@ fn read(source: impl Read, reading: Reading, chunks: &mpsc::Sender<Chunk>, is_ar
         Ok(false) => hand_over(|| (source.next(), source.waits()), reading, chunks, true),
         Ok(true) => {
             is_array.store(true, Ordering::Relaxed);
-            let (bytes, encoding) = source.into_bytes();
-            let mut elements = Elements::new(bytes, encoding);
+            let mut elements = Elements::new(source.into_bytes());
             hand_over(
                 || (elements.next(), elements.waits()),
                 reading,
@@ -150,7 +150,7 @@ fn read(source: impl Read, reading: Reading, chunks: &mpsc::Sender<Chunk>, is_ar
             // If the receiver was dropped, it does not need the error.
             let _ = chunks.blocking_send(Err(Bad {
                 line: 1,
-                refusal: Refusal::new(error.to_string()),
+                refusal: Refusal::unread(&error),
             }));
         }
     }
@@ -216,12 +216,10 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::source::LINE_BYTES_MAX;
     use super::*;
-    use encoding_rs::{UTF_16LE, WINDOWS_1252};
 
     const TEXT: Reading = Reading {
         whole: false,
         binary: false,
-        encoding: None,
         from_line: 1,
         arrays: false,
     };
@@ -280,19 +278,14 @@ mod tests {
         for end in ["\n", "\r\n", "\r"] {
             for last in [end, ""] {
                 let text = expected.join(end) + last;
-                for mark in ["", "\u{feff}"] {
-                    let text = format!("{mark}{text}");
-                    assert_eq!(texts(text.as_bytes(), TEXT).await, expected, "{text:?}");
-                    assert_eq!(
-                        texts(&utf16(&text, u16::to_le_bytes), TEXT).await,
-                        expected,
-                        "{text:?} LE"
-                    );
-                    assert_eq!(
-                        texts(&utf16(&text, u16::to_be_bytes), TEXT).await,
-                        expected,
-                        "{text:?} BE"
-                    );
+                let marked = format!("\u{feff}{text}");
+                for bytes in [
+                    text.as_bytes(),
+                    marked.as_bytes(),
+                    &utf16(&marked, u16::to_le_bytes),
+                    &utf16(&marked, u16::to_be_bytes),
+                ] {
+                    assert_eq!(texts(bytes, TEXT).await, expected, "{bytes:?}");
                 }
             }
         }
@@ -315,23 +308,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_encoding_can_be_named_but_a_mark_knows_better() {
-        let reading = Reading {
-            encoding: Some(WINDOWS_1252),
-            ..TEXT
-        };
-        assert_eq!(texts(b"gr\xfc\xdfe \x80\n", reading).await, ["grüße €"]);
+    async fn zero_bytes_belong_to_the_text() {
         assert_eq!(
-            texts("\u{feff}grüße\n".as_bytes(), reading).await,
-            ["grüße"]
+            texts(b"1\x002\x003\x00", TEXT).await,
+            ["1\u{0}2\u{0}3\u{0}"]
         );
+    }
+
+    #[tokio::test]
+    async fn a_line_that_is_no_text_can_be_passed_over() {
         let reading = Reading {
-            encoding: Some(UTF_16LE),
+            from_line: 3,
             ..TEXT
         };
         assert_eq!(
-            texts(&utf16("мир\nда", u16::to_le_bytes), reading).await,
-            ["мир", "да"]
+            texts(b"good\ngr\xfc\xdfe\nbetter", reading).await,
+            ["better"]
         );
     }
 

@@ -6,12 +6,15 @@ use crate::subscribe::format::one_line;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use pubsub_client::record::{KafkaForm, NewRecord, RecordError};
+use pubsub_client::text::ZERO_BYTES;
 use pubsub_client::trace::TraceContext;
 use pubsub_core::wire::client::Encoding;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
+
+const BINARY_HINT: &str = "use --bytes for binary data";
 
 /// How the content of a line is interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,12 +44,12 @@ impl Refusal {
         }
     }
 
-    /// The error for a line that is not valid in the expected encoding.
-    pub(super) fn no_text(encoding: &str) -> Self {
-        let hint = "use --bytes for binary data, or --encoding (such as windows-1252) for text in another encoding";
+    /// The error for input that cannot be read or decoded.
+    pub(super) fn unread(error: &std::io::Error) -> Self {
+        let is_malformed = error.kind() == std::io::ErrorKind::InvalidData;
         Self {
-            reason: format!("not {encoding} text"),
-            hint: Some(hint),
+            reason: error.to_string(),
+            hint: is_malformed.then_some(BINARY_HINT),
         }
     }
 
@@ -100,15 +103,23 @@ impl Recipe {
     /// Returns the line's record, and its target partition if it names one. Returns `None` for a
     /// blank line in JSON input.
     pub(super) fn record(&self, line: &[u8]) -> Result<Option<(Option<u32>, NewRecord)>, Refusal> {
-        let text = || str::from_utf8(line).map_err(|_| Refusal::no_text("UTF-8"));
+        let text = || {
+            str::from_utf8(line).map_err(|_| Refusal {
+                reason: "not UTF-8 text".to_owned(),
+                hint: Some(BINARY_HINT),
+            })
+        };
         let is_blank = line.trim_ascii().is_empty();
         let record = match self.content {
             Content::Json | Content::Record { .. } if is_blank => return Ok(None),
+            Content::Json | Content::Record { .. } if line.contains(&0) => {
+                return Err(Refusal::new(ZERO_BYTES));
+            }
             Content::Record { keep_partition } => {
                 return record_of(text()?, keep_partition).map(Some);
             }
             Content::Json => {
-                NewRecord::json_text(text()?).map_err(|error| Refusal::no_json(&error))?
+                NewRecord::json_verbatim(text()?).map_err(|error| Refusal::no_json(&error))?
             }
             Content::Text => NewRecord::text(text()?),
             Content::Bytes => NewRecord::binary(line),

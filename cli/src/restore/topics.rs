@@ -43,7 +43,16 @@ pub(super) async fn create(
         .with_replication_factor(Some(rf.unwrap_or(topic.config.replication_factor)))
         .with_min_isr(min_isr);
     match admin.ensure_topic(&request, &Guard::default()).await {
-        Ok(_) => declare_growth(&admin, topic).await.map(|()| false),
+        Ok(_) => {
+            // The defaults depend on the cluster's release, and older brokers reject these settings.
+            let change = layout(&topic.config, &admin.topic(&topic.name).await?.config);
+            if change != TopicPatch::default() {
+                admin
+                    .patch_topic(&topic.name, &change, &Guard::default())
+                    .await?;
+            }
+            declare_growth(&admin, topic).await.map(|()| false)
+        }
         Err(error) => {
             let few = error.problem_code() == Some(ProblemCode::TooFewBrokers);
             let failure = Failure::from(error);
@@ -107,6 +116,17 @@ async fn complete(
             .await?;
     } else if grows {
         return Err(mismatch());
+    } else if !can_import && has > 1 && change.partitioner.is_some() {
+        let wanted = saved.config.partitioner.name();
+        let text = format!(
+            "the topic already exists with the partitioner {}, but in the backup it has {wanted}",
+            found.config.partitioner.name()
+        );
+        let hint = format!(
+            "run `pubsub topic alter {} --partitioner {wanted}`",
+            saved.name
+        );
+        return Err(Failure::local(text).hint(hint));
     }
     Ok(())
 }
@@ -153,10 +173,7 @@ async fn patch_or_warn(
 /// Returns the saved settings that a `Topic` resource leaves alone unless it declares them, and that
 /// the existing topic does not set.
 fn undeclared(saved: &TopicConfig, found: &TopicConfig) -> TopicPatch {
-    let mut change = TopicPatch::default();
-    if found.partitioner.is_default() && !saved.partitioner.is_default() {
-        change.partitioner = Some(saved.partitioner);
-    }
+    let mut change = layout(saved, found);
     for (name, value) in saved.kafka_entries() {
         if without_field(name, value).is_ok() && !found.kafka_settings.contains_key(name) {
             change
@@ -165,6 +182,16 @@ fn undeclared(saved: &TopicConfig, found: &TopicConfig) -> TopicPatch {
         }
     }
     change
+}
+
+/// Returns the change that makes a topic place keys and show values as the saved one did. A format
+/// that the topic declares stays.
+fn layout(saved: &TopicConfig, found: &TopicConfig) -> TopicPatch {
+    let has_other_format =
+        found.value_format().is_undeclared() && found.value_format() != saved.value_format();
+    TopicPatch::default()
+        .with_partitioner((found.partitioner != saved.partitioner).then_some(saved.partitioner))
+        .with_value_format(has_other_format.then(|| saved.value_format()))
 }
 
 /// Returns whether each partition ends at offset 0. An empty import has its leader check that.
@@ -189,10 +216,13 @@ pub(super) async fn bound(
     topic: &SavedTopic,
     owner: Option<Value>,
 ) -> Result<(), Failure> {
-    let change = TopicPatch::like(&topic.config)
+    let mut change = TopicPatch::like(&topic.config)
         .with_replication_factor(None)
         .with_min_isr(None)
         .with_owner(owner.map(Some));
+    // `create` has seen to the settings that a backup leaves unstated.
+    change.partitioner.take_if(|it| it.is_default());
+    change.value_format.take_if(|it| it.is_default());
     if change != TopicPatch::default() {
         admin
             .patch_topic(&topic.name, &change, &Guard::default())

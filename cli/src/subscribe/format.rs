@@ -45,8 +45,6 @@ pub(crate) fn formats_for(format: Option<Format>, options: FormatArgs) -> Format
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Original {
     pub(super) kafka: Option<KafkaForm>,
-    /// Whether a value of `null` is no tombstone. A Kafka record's form says that itself.
-    pub(super) json_null: bool,
     /// The value's text, if it is JSON with white space around it.
     pub(super) padded: Option<String>,
 }
@@ -61,8 +59,6 @@ struct Exact<'a> {
     record: &'a ReadRecord,
     #[serde(skip_serializing_if = "Option::is_none")]
     kafka: Option<&'a KafkaForm>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    json_null: bool,
     /// The original JSON text of the value. Set only if the value had to be reformatted to fit on
     /// one line.
     #[serde(rename = "_value_text", skip_serializing_if = "Option::is_none")]
@@ -136,7 +132,6 @@ impl Printer {
                 out.write_all(&self.value_bytes(record))?;
                 out.write_all(b"\n")
             }
-            Format::Raw if record.value.get() == "null" => Ok(()),
             Format::Raw => out.write_all(&value_of(record)),
             Format::Json => {
                 // Add the original text only if the printed value differs from it. A string that a
@@ -148,7 +143,6 @@ impl Printer {
                     topic,
                     record,
                     kafka,
-                    json_null: original.is_some_and(|it| it.json_null),
                     value_text: padded.or(is_changed.then(|| record.value.get())),
                 };
                 writeln!(out, "{}", one_line(&serde_json::to_string(&exact)?))

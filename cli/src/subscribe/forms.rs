@@ -11,7 +11,7 @@ use pubsub_client::backup::Backup;
 use pubsub_client::transport::CallError;
 use pubsub_core::ids::Offset;
 use pubsub_core::limits::POLL_RECORDS_MAX;
-use pubsub_core::record::{Batch, BatchError, KafkaForm, is_json};
+use pubsub_core::record::{Batch, BatchError, KafkaForm, Record, is_json};
 use pubsub_core::wire::client::ReadRecord;
 use pubsub_core::wire::error::ProblemCode;
 use std::collections::BTreeMap;
@@ -79,7 +79,8 @@ impl Forms {
         };
         if !batch.is_kafka() {
             let stored = batch.records().find(|it| it.offset == offset);
-            return Ok(stored.map(|stored| http_original(record, stored.value)));
+            let bytes = stored.and_then(|stored| stored.value_bytes());
+            return Ok(bytes.map(|bytes| http_original(record, &bytes)));
         }
         if !decoded.contains_key(&offset) {
             let corrupt = |error| {
@@ -142,13 +143,14 @@ fn with_forms(batch: Batch) -> Vec<Batch> {
         return vec![batch];
     }
     let mut runs = batch.dense().unwrap_or_default();
-    runs.retain(|run| run.records().any(|it| is_ambiguous(it.value)));
+    runs.retain(|run| run.records().any(|it| is_padded_json(&it)));
     runs
 }
 
-/// Returns whether other bytes, or a tombstone, can be read as the same JSON as these.
-fn is_ambiguous(bytes: &[u8]) -> bool {
-    bytes == b"null" || (bytes != bytes.trim_ascii() && is_json(bytes))
+/// Returns whether a value's bytes are JSON with white space around it, which readers do not get.
+fn is_padded_json(record: &Record<'_>) -> bool {
+    let bytes = record.value_bytes().unwrap_or_default();
+    *bytes != *bytes.trim_ascii() && is_json(&bytes)
 }
 
 /// Returns what turns a value that was published over HTTP, and read as JSON, back into its bytes.
@@ -159,7 +161,6 @@ fn http_original(record: &ReadRecord, bytes: &[u8]) -> Original {
     }
     Original {
         kafka: None,
-        json_null: json == b"null",
         padded: (json != bytes).then(|| String::from_utf8_lossy(bytes).into_owned()),
     }
 }
@@ -182,14 +183,12 @@ fn decode(
 fn kafka_original(record: &ReadRecord, mut form: KafkaForm, bytes: Vec<u8>) -> Original {
     let json = record.value.get();
     let is_exact = record.value_encoding.is_some() || json.as_bytes() == bytes;
-    let is_tombstone = json == "null" && bytes.is_empty();
-    form.text = !is_exact && !is_tombstone;
+    form.text = !is_exact && !record.is_tombstone();
 
     let is_padded = form.text && json.as_bytes() == bytes.trim_ascii();
     let padded = is_padded.then(|| String::from_utf8_lossy(&bytes).into_owned());
     Original {
         kafka: Some(form),
-        json_null: false,
         padded,
     }
 }

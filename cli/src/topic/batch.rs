@@ -9,10 +9,9 @@ use crate::output::{OutputArgs, list, table};
 use crate::signals::say;
 use clap::Args;
 use declared::declared;
-use encoding_rs::UTF_8;
 use pubsub_client::admin::Guard;
+use pubsub_client::text;
 use pubsub_core::wire::admin::{TopicResult, TopicsCreated};
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 /// Arguments of `pubsub topic create-all`.
@@ -33,7 +32,7 @@ pub(crate) struct CreateAllArgs {
 
 /// Runs `pubsub topic create-all`.
 pub(super) async fn run(args: CreateAllArgs) -> Result<(), Failure> {
-    let bytes = read_input(&args.file)
+    let text = read_input(&args.file)
         .map_err(|error| Failure::usage(format!("can't read {}: {error}", args.file.display())))?;
 
     let invalid = |why: &str| {
@@ -42,12 +41,6 @@ pub(super) async fn run(args: CreateAllArgs) -> Result<(), Failure> {
             args.file.display()
         ))
     };
-    // Honor a byte-order mark, because some systems write UTF-16.
-    let (text, encoding, is_malformed) = UTF_8.decode(&bytes);
-    if is_malformed {
-        return Err(invalid(&format!("no {} text", encoding.name())));
-    }
-
     let declared = declared(&text).map_err(|error| invalid(&with_nearest(&error)))?;
     if declared.topics.is_empty() {
         return Err(invalid("it contains no topics"));
@@ -82,14 +75,12 @@ pub(super) async fn run(args: CreateAllArgs) -> Result<(), Failure> {
 }
 
 /// Reads a file, or standard input for `-`.
-fn read_input(file: &Path) -> std::io::Result<Vec<u8>> {
-    if file.as_os_str() != "-" {
-        return std::fs::read(file);
+fn read_input(file: &Path) -> std::io::Result<String> {
+    if file.as_os_str() == "-" {
+        text::read_all(std::io::stdin())
+    } else {
+        text::read_file(file)
     }
-
-    let mut bytes = Vec::new();
-    std::io::stdin().read_to_end(&mut bytes)?;
-    Ok(bytes)
 }
 
 fn results_table(created: &TopicsCreated) -> String {

@@ -4,7 +4,7 @@
 use super::Limit;
 use crate::output::{escaped, shortened};
 use clap::Args;
-use pubsub_client::credentials::read_text;
+use pubsub_client::text::read_file;
 use pubsub_core::amount;
 use pubsub_core::control::image::TopicConfig;
 use pubsub_core::ids::{GroupId, InvalidName};
@@ -36,10 +36,10 @@ pub(super) struct OptionArgs {
     /// How keys are returned over HTTP. New topics default to auto
     #[arg(long, value_name = "auto|bytes")]
     key_format: Option<KeyFormat>,
-    /// What happens to a value that does not match the format or the schema. New topics default to off
+    /// What happens to a value that does not match the format or the schema. Defaults to enforce with a schema, and otherwise to off
     #[arg(long, value_name = "off|report|enforce")]
     validation: Option<Validation>,
-    /// A file with the JSON Schema of the values. Requires the value format json
+    /// A file with the JSON Schema of the values. A first schema implies --value-format json and --validation enforce
     #[arg(long, value_name = "FILE", value_parser = schema)]
     schema: Option<Schema>,
     /// Remove the schema
@@ -52,7 +52,7 @@ pub(super) struct OptionArgs {
     /// Stop serving the topic as an SQS queue
     #[arg(long, conflicts_with = "sqs")]
     no_sqs: bool,
-    /// How a record's key selects its partition; murmur2 agrees with Kafka's Java client. New topics default to crc32c
+    /// How a record's key selects its partition; murmur2 agrees with Kafka's Java client. New topics default to murmur2
     #[arg(long, value_name = "crc32c|murmur2", value_parser = partitioner)]
     partitioner: Option<Partitioner>,
     /// How long idempotency keys are remembered, such as 30s or 1h; at most 7d. `default` restores the default of 2m
@@ -96,7 +96,7 @@ fn group_name(text: &str) -> Result<GroupId, InvalidName> {
 }
 
 fn schema(file: &str) -> Result<Schema, String> {
-    let text = read_text(file.as_ref()).map_err(|error| format!("can't read the file: {error}"))?;
+    let text = read_file(file.as_ref()).map_err(|error| format!("can't read the file: {error}"))?;
     serde_json::from_str(&text).map_err(|error| format!("the file is not JSON: {error}"))
 }
 
@@ -117,11 +117,9 @@ fn window(text: &str) -> Result<Limit, String> {
     }
 }
 
-/// Returns a line for each option that a topic sets.
+/// Returns lines for a topic's value format and partitioner, and for each other option that it sets.
 pub(super) fn describe(config: &TopicConfig) -> String {
-    let partitioner = Some(config.partitioner).filter(|partitioner| !partitioner.is_default());
-    let partitioner =
-        partitioner.map(|partitioner| format!("partitioner      {}\n", partitioner.name()));
+    let partitioner = format!("partitioner      {}\n", config.partitioner.name());
     let window = config
         .dedup_window_ms
         .map(|ms| format!("dedup window     {ms} ms\n"));
@@ -141,7 +139,7 @@ pub(super) fn describe(config: &TopicConfig) -> String {
         config.validation(),
     );
     let values = [
-        (!value.is_default()).then(|| format!("value format     {value}\n")),
+        Some(format!("value format     {value}\n")),
         (!key.is_default()).then(|| format!("key format       {key}\n")),
         (!validation.is_default()).then(|| format!("validation       {validation}\n")),
         config.schema().map(|it| {
@@ -157,7 +155,7 @@ pub(super) fn describe(config: &TopicConfig) -> String {
     groups
         .chain(index)
         .chain(values.into_iter().flatten())
-        .chain(partitioner)
+        .chain([partitioner])
         .chain(window)
         .chain(settings)
         .collect()

@@ -197,6 +197,7 @@ impl Command {
             // started by another `pubsub work`.
             .env_remove("PUBSUB_KEY")
             .env_remove("PUBSUB_KEY_ENCODING")
+            .env_remove("PUBSUB_TOMBSTONE")
             .env_remove("TRACEPARENT")
             .env_remove("TRACESTATE")
             .stdin(Stdio::piped())
@@ -219,6 +220,9 @@ impl Command {
                 }
             }
             None => {}
+        }
+        if record.is_tombstone() {
+            command.env("PUBSUB_TOMBSTONE", "true");
         }
         if let Some(context) = TraceContext::of(record) {
             command.env("TRACEPARENT", context.traceparent());

@@ -298,9 +298,9 @@ fn http_client(url: &Url, ca_file: Option<&Path>, time_limit: Duration) -> Resul
 }
 
 fn certificates(file: &Path) -> Result<Vec<Certificate>, String> {
-    let pem =
-        std::fs::read(file).map_err(|error| format!("can't read {}: {error}", file.display()))?;
-    let found = Certificate::from_pem_bundle(&pem)
+    let pem = pubsub_client::text::read_file(file)
+        .map_err(|error| format!("can't read {}: {error}", file.display()))?;
+    let found = Certificate::from_pem_bundle(pem.as_bytes())
         .ok()
         .filter(|found| !found.is_empty());
     found.ok_or_else(|| format!("{} contains no valid PEM certificates", file.display()))

@@ -5,9 +5,16 @@ use base64::prelude::BASE64_STANDARD;
 use pubsub_core::wire::client::ReadRecord;
 
 /// Returns the value as it was published: the text of a string, the raw bytes of a binary value, or
-/// otherwise the JSON text.
+/// otherwise the JSON text. A tombstone has no bytes.
 pub(crate) fn value(record: &ReadRecord) -> Vec<u8> {
     let json = record.value.get();
+    if record.is_tombstone() {
+        return Vec::new();
+    }
+    if let Some([before, after]) = record.value_padding.as_deref() {
+        return format!("{before}{json}{after}").into_bytes();
+    }
+
     let text = json
         .starts_with('"')
         .then(|| serde_json::from_str::<String>(json).ok())

@@ -94,7 +94,7 @@ pub(super) struct Lanes {
     queued: Mutex<BTreeMap<u32, Queued>>,
     /// The topic's partition count, and when it was cached. `None` until it has been fetched.
     partitions: Mutex<Option<(u32, Instant)>>,
-    partitioner: Mutex<Partitioner>,
+    partitioner: Mutex<Option<Partitioner>>,
     turn: AtomicU32,
 }
 
@@ -163,9 +163,8 @@ impl Lanes {
             partitions.map(|partitions| (partitions, Instant::now()));
     }
 
-    /// Returns the topic's cached partitioner, or the default partitioner if the topic's settings
-    /// have not been fetched yet.
-    pub(super) fn partitioner(&self) -> Partitioner {
+    /// Returns the topic's cached partitioner, if its settings have been fetched.
+    pub(super) fn partitioner(&self) -> Option<Partitioner> {
         *self
             .partitioner
             .lock()
@@ -176,13 +175,16 @@ impl Lanes {
         *self
             .partitioner
             .lock()
-            .expect("no code panics while it holds the partitioner") = partitioner;
+            .expect("no code panics while it holds the partitioner") = Some(partitioner);
     }
 
     /// Chooses one of `partitions` by key, or round-robin if there is no key.
     pub(super) fn choose(&self, key: Option<&[u8]>, partitions: u32) -> u32 {
         match key {
-            Some(key) => self.partitioner().partition(key, partitions),
+            Some(key) => self
+                .partitioner()
+                .unwrap_or_default()
+                .partition(key, partitions),
             None => self.turn.fetch_add(1, Ordering::Relaxed) % partitions.max(1),
         }
     }

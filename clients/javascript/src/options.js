@@ -55,12 +55,12 @@ export function refuseNamedFilter({ key, keyPrefix, filter, group, consumer }) {
 /**
  * The formats in which a reader gets records, instead of the topic's.
  * @typedef {object} FormatOptions
- * @property {'auto' | 'json' | 'text' | 'bytes'} [valueFormat] `bytes` returns the exact bytes, and `text` a string if they are UTF-8.
+ * @property {'auto' | 'json' | 'text' | 'bytes' | 'legacy'} [valueFormat] `bytes` returns the exact bytes, and `text` a string if they are UTF-8.
  *   `json` returns whatever is valid JSON as a parsed value.
  * @property {'auto' | 'bytes'} [keyFormat] `auto` returns a string if the key is UTF-8.
  */
 
-export const FORMATS = { valueFormat: oneOf('auto', 'json', 'text', 'bytes'), keyFormat: oneOf('auto', 'bytes') };
+export const FORMATS = { valueFormat: oneOf('auto', 'json', 'text', 'bytes', 'legacy'), keyFormat: oneOf('auto', 'bytes') };
 
 /** Returns the request fields of the formats. @param {FormatOptions} options */
 export function formatFields({ valueFormat, keyFormat }) {

@@ -67,7 +67,7 @@ export class Producer {
   /** @type {Map<number, Lane>} */
   #lanes = new Map();
   #partitions = 0;
-  /** The topic's partitioner, unless it is the default. @type {'murmur2' | undefined} */
+  /** The topic's partitioner, once it is known. @type {'crc32c' | 'murmur2' | undefined} */
   #partitioner;
   #countedAt = 0;
   /** A look-up under way; what is published meanwhile waits for it. @type {Promise<void> | undefined} */
@@ -294,7 +294,7 @@ export class Producer {
       const deadlineMs = until - performance.now();
       const topic = await this.#transport.json({ method: 'GET', path, deadlineMs });
       this.#partitions = Math.max(1, Number(topic.partition_count));
-      this.#partitioner = topic.config?.partitioner;
+      this.#partitioner = topic.config?.partitioner ?? 'crc32c';
     } catch (error) {
       // An older number most likely still holds.
       if (this.#partitions === 0) throw error;

@@ -217,10 +217,10 @@ function murmur2(bytes) {
  * Returns the partition of a key, as brokers and all clients choose it.
  * @param {Key} key
  * @param {number} partitions
- * @param {'crc32c' | 'murmur2'} [partitioner] The topic's: CRC-32C mixed as in MurmurHash3, or the hash of Kafka's Java client.
+ * @param {'crc32c' | 'murmur2'} [partitioner] The topic's. By default that of new topics, which is the hash of Kafka's Java client.
  * @returns {number}
  */
-export function partitionOfKey(key, partitions, partitioner = 'crc32c') {
+export function partitionOfKey(key, partitions, partitioner = 'murmur2') {
   const bytes = key instanceof Uint8Array ? key : new TextEncoder().encode(key);
   if (partitioner === 'murmur2') return (murmur2(bytes) & 0x7fffffff) % Math.max(partitions, 1);
   if (partitioner !== 'crc32c') throw new TypeError(`partitioner is ${partitioner}: this client knows crc32c and murmur2`);

@@ -26,11 +26,11 @@ const options = { timeout: 10_000 };
 test('keys have the partition that brokers give them', () => {
   // The published check value of CRC-32C over these nine digits.
   assert.equal(crc32c(new TextEncoder().encode('123456789')), 0xe3069283);
-  assert.equal(partitionOfKey('123456789', 2 ** 32 - 1), 0xac7081cc);
-  assert.equal(partitionOfKey('123456789', 8), 4);
+  assert.equal(partitionOfKey('123456789', 2 ** 32 - 1, 'crc32c'), 0xac7081cc);
+  assert.equal(partitionOfKey('123456789', 8, 'crc32c'), 4);
   assert.equal(partitionOfKey('anything', 1), 0);
   // As in Kafka's Java client.
-  const hashes = ['', '21', 'abc', 'foobar', 'a-little-bit-long-string'].map((key) => partitionOfKey(key, 2 ** 31, 'murmur2'));
+  const hashes = ['', '21', 'abc', 'foobar', 'a-little-bit-long-string'].map((key) => partitionOfKey(key, 2 ** 31));
   assert.deepEqual(hashes, [275646681, 1173551340, 479470107, 1357151166, 1161502112]);
 });
 

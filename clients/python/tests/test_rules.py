@@ -27,15 +27,15 @@ from pubsub_client.transport import Transport, judge
 def test_keys_have_the_partition_that_brokers_give_them() -> None:
     # The published check value of CRC-32C over these nine digits.
     assert crc32c(b"123456789") == 0xE3069283
-    assert partition_of_key("123456789", 2**32 - 1) == 0xAC7081CC
-    assert partition_of_key("123456789", 8) == 4
+    assert partition_of_key("123456789", 2**32 - 1, "crc32c") == 0xAC7081CC
+    assert partition_of_key("123456789", 8, "crc32c") == 4
     assert partition_of_key("anything", 1) == 0
 
 
 def test_murmur2_gives_the_partitions_of_the_java_client() -> None:
     keys = ["", "21", "abc", "foobar", "a-little-bit-long-string"]
     hashes = [275646681, 1173551340, 479470107, 1357151166, 1161502112]
-    assert [partition_of_key(key, 2**31, "murmur2") for key in keys] == hashes
+    assert [partition_of_key(key, 2**31) for key in keys] == hashes
 
 
 def test_addresses_are_taken_as_people_write_them() -> None:

@@ -1,8 +1,44 @@
 //! Applies the settings of a request to a topic's configuration.
 
-use super::image::StoredConfig;
+use super::image::{Image, StoredConfig};
+use crate::feature::Feature;
 use crate::limits::min_isr_default;
-use crate::wire::admin::TopicPatch;
+use crate::wire::admin::{Partitioner, TopicPatch};
+use crate::wire::formats::{Validation, ValueFormat};
+
+/// Returns the configuration that a request gives a topic. `before` is `None` for a new topic.
+///
+/// Stored settings leave the defaults of release 0.5.0 unstated, so a new topic gets today's
+/// defaults written out.
+pub(super) fn requested(
+    image: &Image,
+    settings: &TopicPatch,
+    before: Option<&StoredConfig>,
+    default_replication_factor: u32,
+) -> StoredConfig {
+    let mut config = settled(settings, before, default_replication_factor);
+
+    if !image.has(Feature::Release0_6) {
+        // An older broker would read `auto` as what is now `legacy`.
+        if config.value_format == ValueFormat::Auto {
+            config.value_format = ValueFormat::Legacy;
+        }
+    } else if before.is_none() {
+        config.partitioner = Partitioner::Murmur2;
+        config.value_format = settings.value_format.unwrap_or(ValueFormat::Auto);
+    }
+
+    let gains_schema = config.schema.is_some() && before.is_none_or(|it| it.schema.is_none());
+    if gains_schema {
+        if settings.value_format.is_none() && config.value_format.is_undeclared() {
+            config.value_format = ValueFormat::Json;
+        }
+        if settings.validation.is_none() && config.validation == Validation::Off {
+            config.validation = Validation::Enforce;
+        }
+    }
+    config
+}
 
 /// Returns the topic's configuration after `settings` are applied to its previous configuration,
 /// `before`. `before` is `None` for a new topic. The request's additional options in

@@ -10,7 +10,7 @@ use super::image::{Image, Op, StoredConfig, TopicEntry};
 use super::placement::Load;
 use super::tenants::{bounded_replication_factor, check_partition_quota, check_replication_factor};
 use super::{Extras, Refusal, moves};
-use crate::control::settings::settled;
+use crate::control::settings::requested;
 use crate::feature::Feature;
 use crate::ids::{BrokerId, LeaderEpoch, TopicId, TopicName};
 use crate::limits::{
@@ -73,7 +73,8 @@ pub(super) fn create(
         }
         Some(_) => 0,
     };
-    let config = &extras.apply(image, settings, settled(settings, None, default_factor))?;
+    let config = requested(image, settings, None, default_factor);
+    let config = &extras.apply(image, settings, config)?;
     let count = settings.partitions.unwrap_or(1);
 
     check_config(image, config)?;
@@ -194,7 +195,13 @@ fn create_existing(
     extras: &Extras,
     take_ownership: bool,
 ) -> Result<Change, Refusal> {
-    let config = extras.apply(image, settings, settled(settings, Some(&entry.config), 0))?;
+    let config = requested(image, settings, Some(&entry.config), 0);
+    let mut config = extras.apply(image, settings, config)?;
+    // The request that created a topic up to release 0.5.0 must still match it.
+    if (entry.config.value_format, config.value_format) == (ValueFormat::Legacy, ValueFormat::Auto)
+    {
+        config.value_format = ValueFormat::Legacy;
+    }
     if settings.owner.is_some() {
         check_claim(entry, config.owner.as_ref(), None, take_ownership)?;
     }
@@ -253,7 +260,8 @@ pub(super) fn alter(
         return Err(conflict(crate::sqs::CHANGED_MEANWHILE.to_owned()));
     }
 
-    let wanted = extras.apply(image, change, settled(change, Some(&entry.config), 0))?;
+    let wanted = requested(image, change, Some(&entry.config), 0);
+    let wanted = extras.apply(image, change, wanted)?;
     let present = u32::try_from(entry.partitions.len()).expect("partitions are bounded");
     check_sqs(image, name, &wanted, change.partitions.unwrap_or(present))?;
     if let Some(fault) = crate::sqs::change_fault(name, &entry.config, &wanted) {
@@ -590,6 +598,9 @@ fn check_values(image: &Image, config: &StoredConfig) -> Result<(), Refusal> {
         return Err(invalid(format!(
             "validation requires the value_format json or text: every value is valid as {format}"
         )));
+    }
+    if format == ValueFormat::Auto {
+        check_level(image, Feature::Release0_6, "the value_format auto")?;
     }
     check_level(image, Feature::ValueFormats, "a format or a schema")
 }

@@ -4,6 +4,7 @@
 use crate::crd::{self, ByteSize, CleanupPolicy, TopicSpec};
 use crate::tenancy::prefixed;
 use pubsub_core::amount;
+use pubsub_core::control::image::TopicConfig;
 use pubsub_core::control::kafka_settings::without_field;
 use pubsub_core::ids::GroupId;
 use pubsub_core::limits::{DEDUP_WINDOW_MS_MAX, LARGE_RECORD_BYTES_MAX, min_isr_default};
@@ -47,12 +48,12 @@ pub struct Desired {
     pub compact: bool,
     /// Whether brokers index the records of each key.
     pub index_keys: bool,
-    /// How values are returned over HTTP.
-    pub value_format: ValueFormat,
+    /// How values are returned over HTTP. `None` keeps the topic's current format.
+    pub value_format: Option<ValueFormat>,
     /// How keys are returned over HTTP.
     pub key_format: KeyFormat,
-    /// What happens to an invalid value.
-    pub validation: Validation,
+    /// What happens to an invalid value, if the spec says.
+    pub validation: Option<Validation>,
     /// The JSON Schema of the values.
     pub schema: Option<Schema>,
     /// Set if the topic is an SQS queue.
@@ -219,20 +220,21 @@ impl Desired {
             unclean_election: spec.unclean_election,
             index_keys: spec.index_keys,
             value_format: match spec.value_format {
-                None | Some(crd::ValueFormat::Auto) => ValueFormat::Auto,
-                Some(crd::ValueFormat::Json) => ValueFormat::Json,
-                Some(crd::ValueFormat::Text) => ValueFormat::Text,
-                Some(crd::ValueFormat::Bytes) => ValueFormat::Bytes,
+                None => spec.schema.as_ref().map(|_| ValueFormat::Json),
+                Some(crd::ValueFormat::Auto) => Some(ValueFormat::Auto),
+                Some(crd::ValueFormat::Json) => Some(ValueFormat::Json),
+                Some(crd::ValueFormat::Text) => Some(ValueFormat::Text),
+                Some(crd::ValueFormat::Bytes) => Some(ValueFormat::Bytes),
             },
             key_format: match spec.key_format {
                 None | Some(crd::KeyFormat::Auto) => KeyFormat::Auto,
                 Some(crd::KeyFormat::Bytes) => KeyFormat::Bytes,
             },
-            validation: match spec.validation {
-                None | Some(crd::Validation::None) => Validation::Off,
-                Some(crd::Validation::Report) => Validation::Report,
-                Some(crd::Validation::Enforce) => Validation::Enforce,
-            },
+            validation: spec.validation.map(|validation| match validation {
+                crd::Validation::None => Validation::Off,
+                crd::Validation::Report => Validation::Report,
+                crd::Validation::Enforce => Validation::Enforce,
+            }),
             schema: spec.schema.clone(),
             sqs: spec.sqs.as_ref().map(sqs),
             partitioner: spec.partitioner.map(|partitioner| match partitioner {
@@ -246,6 +248,26 @@ impl Desired {
     /// Returns the minimum number of in-sync replicas for a topic with this replication factor.
     fn min_isr(&self, replication_factor: u32) -> u32 {
         self.min_isr.unwrap_or(min_isr_default(replication_factor))
+    }
+
+    /// Returns the format that the topic should have. `Auto` also stands for `legacy`, which is what
+    /// it meant when such a topic was created.
+    fn value_format_of(&self, found: &TopicConfig) -> ValueFormat {
+        match (self.value_format, found.value_format()) {
+            (None, current) | (Some(ValueFormat::Auto), current @ ValueFormat::Legacy) => current,
+            (Some(declared), _) => declared,
+        }
+    }
+
+    /// Returns the validation that the topic should have. A schema is enforced, unless the topic
+    /// already has one without validation, as was the default up to release 0.5.0.
+    fn validation_of(&self, found: &TopicConfig) -> Validation {
+        let is_unchecked = found.schema().is_some() && found.validation() == Validation::Off;
+        match self.validation {
+            Some(declared) => declared,
+            None if self.schema.is_some() && !is_unchecked => Validation::Enforce,
+            None => Validation::Off,
+        }
     }
 
     fn kafka_patch(&self, is_wanted: impl Fn(&str) -> bool) -> BTreeMap<String, Option<String>> {
@@ -274,9 +296,12 @@ impl Desired {
             .with_compact(self.compact.then_some(true))
             .with_unclean_election(self.unclean_election.then_some(true))
             .with_index_keys(self.index_keys.then_some(true))
-            .with_value_format(Some(self.value_format).filter(|it| !it.is_default()))
+            .with_value_format(self.value_format.filter(|it| !it.is_undeclared()))
             .with_key_format(Some(self.key_format).filter(|it| !it.is_default()))
-            .with_validation(Some(self.validation).filter(|it| !it.is_default()))
+            .with_validation(
+                self.validation
+                    .filter(|it| !it.is_default() || self.schema.is_some()),
+            )
             .with_schema(self.schema.clone().map(Some))
             .with_sqs(self.sqs.clone().map(Some))
             .with_partitioner(self.partitioner)
@@ -369,7 +394,7 @@ impl Desired {
             (
                 "valueFormat",
                 config.value_format().name(),
-                self.value_format.name(),
+                self.value_format_of(config).name(),
             ),
             (
                 "keyFormat",
@@ -379,7 +404,7 @@ impl Desired {
             (
                 "validation",
                 config.validation().name(),
-                self.validation.name(),
+                self.validation_of(config).name(),
             ),
         ] {
             compare(field, Some(actual.to_owned()), Some(declared.to_owned()));
@@ -450,6 +475,13 @@ impl Desired {
         // if the topic's window must be reset to the default.
         let sends_window = self.dedup_window_ms.is_some() || differs("dedupWindow");
 
+        // The brokers enforce a first schema unless the request says otherwise.
+        let validation = differences
+            .iter()
+            .find(|difference| difference.field == "validation")
+            .and_then(|difference| difference.declared.parse().ok())
+            .or(self.validation.filter(|_| differs("schema")));
+
         TopicPatch::default()
             .with_partitions(differs("partitions").then_some(self.partitions))
             .with_replication_factor(factor)
@@ -466,9 +498,9 @@ impl Desired {
             .with_compression(differs("compression").then_some(self.compression))
             .with_unclean_election(differs("uncleanElection").then_some(self.unclean_election))
             .with_index_keys(differs("indexKeys").then_some(self.index_keys))
-            .with_value_format(differs("valueFormat").then_some(self.value_format))
+            .with_value_format(self.value_format.filter(|_| differs("valueFormat")))
             .with_key_format(differs("keyFormat").then_some(self.key_format))
-            .with_validation(differs("validation").then_some(self.validation))
+            .with_validation(validation)
             .with_schema(differs("schema").then(|| self.schema.clone()))
             .with_sqs(differs("sqs").then(|| self.sqs.clone()))
             .with_partitioner(self.partitioner)

@@ -711,6 +711,41 @@ fn a_dedup_window_is_sent_only_if_it_is_declared_or_must_be_restored() {
 }
 
 #[test]
+fn a_topic_keeps_its_format_and_validation_unless_the_spec_changes_them() {
+    let schema = json!({"type": "object"});
+    for (mut stored, declared, expected) in [
+        (json!({}), json!({}), vec![]),
+        (json!({}), json!({"valueFormat": "Auto"}), vec![]),
+        (json!({"value_format": "text"}), json!({}), vec![]),
+        (
+            json!({"value_format": "json", "schema": schema}),
+            json!({"schema": schema}),
+            vec![],
+        ),
+        (
+            json!({"value_format": "text"}),
+            json!({"valueFormat": "Auto"}),
+            vec!["valueFormat"],
+        ),
+        (
+            json!({}),
+            json!({"schema": schema}),
+            vec!["valueFormat", "validation", "schema"],
+        ),
+    ] {
+        stored["replication_factor"] = json!(3);
+        stored["min_isr"] = json!(2);
+        let mut found = topic(1, 3);
+        found.config = serde_json::from_value(stored).unwrap();
+
+        let spec: TopicSpec = serde_json::from_value(declared).unwrap();
+        let differences = desired::Desired::of(&spec, "").unwrap().differences(&found);
+        let fields = Vec::from_iter(differences.iter().map(|it| it.field));
+        assert_eq!(fields, expected);
+    }
+}
+
+#[test]
 fn a_partitioner_differs_only_from_one_that_is_declared() {
     use crate::crd::Partitioner::{Crc32c, Murmur2};
     let mut found = topic(3, 3);

@@ -74,9 +74,9 @@ def readers(cluster, holder, java_error, librdkafka_error):
         closing(Consumer({**common, **files, "group.id": holder.name, "enable.auto.commit": False, "error_cb": errors.append})) as librdkafka,
     ):
         librdkafka.subscribe(["orders"])
-        assert eventually("the record arrives", lambda: librdkafka.poll(0.1)).value() == b'"one"'
+        assert eventually("the record arrives", lambda: librdkafka.poll(0.1)).value() == b"one"
         assert any('"value":"one"' in line for line in curl)
-        assert java.readline() == '"one"\n'
+        assert java.readline() == "one\n"
         yield
 
         def has_failed():

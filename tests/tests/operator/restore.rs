@@ -207,7 +207,7 @@ impl<'a> Release<'a> {
         let changes = [
             (None, grown.as_str()),
             (None, "--kafka-setting delete.retention.ms=7000"),
-            (Some("partitioner"), "--partitioner murmur2"),
+            (Some("partitioner"), "--partitioner crc32c"),
             (Some("replicationFactor"), "--rf 2 --min-isr 1"),
         ];
         let (field, flags) = changes.choose(random).unwrap();
@@ -400,7 +400,7 @@ fn spec(random: &mut StdRng, partitions: usize) -> Value {
     ];
     for (field, value) in [
         cleanups.choose(random).unwrap().clone(),
-        ("partitioner", json!("Murmur2")),
+        ("partitioner", json!("Crc32c")),
         ("replicationFactor", json!(random.random_range(2..=3))),
         ("kafkaSettings", json!({"min.compaction.lag.ms": "3600000"})),
         ("dedupWindow", json!("10m")),

@@ -358,7 +358,7 @@ async fn a_schema_is_set_changed_and_removed_with_the_spec() {
     space.ready("t").await;
     let config = described(&cluster, &topic).await.unwrap()["config"].take();
     let settings = ["key_format", "value_format", "validation", "schema"].map(|it| &config[it]);
-    assert_eq!(json!(settings), json!(["bytes", null, null, null]));
+    assert_eq!(json!(settings), json!(["bytes", "json", null, null]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -248,7 +248,7 @@ async fn a_repeat_is_recognized_after_the_partitions_changed() {
             .0,
         );
     }
-    patch(&topic, json!({"partitions": 7, "partitioner": "murmur2"}))
+    patch(&topic, json!({"partitions": 7, "partitioner": "crc32c"}))
         .await
         .expect(200);
     for (key, (content, first)) in contents.iter().zip(results).enumerate() {

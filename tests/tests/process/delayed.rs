@@ -7,7 +7,8 @@ mod pending;
 
 use anyhow::ensure;
 use pubsub_core::record::{BatchBuilder, ValueKind};
-use pubsub_core::wire::client::{BATCH_MEDIA_TYPE, NDJSON, partition_of_key};
+use pubsub_core::wire::admin::Partitioner;
+use pubsub_core::wire::client::{BATCH_MEDIA_TYPE, NDJSON};
 use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::topic::{Stored, Topic};
 use pubsub_tests::cluster::{Cluster, Settings};
@@ -289,7 +290,7 @@ async fn keys_find_their_partition_also_if_there_are_more_by_then() {
     // the two original partitions.
     let new = (0..)
         .map(|at: u32| format!("new{at}"))
-        .find(|key| partition_of_key(key.as_bytes(), 5) >= 2)
+        .find(|key| Partitioner::Murmur2.partition(key.as_bytes(), 5) >= 2)
         .unwrap();
     let mut batch = BatchBuilder::new();
     batch.push(Some(new.as_bytes()), b"", ValueKind::Json, b"1");
@@ -321,7 +322,7 @@ async fn keys_find_their_partition_also_if_there_are_more_by_then() {
         let expected = record
             .key
             .as_str()
-            .map_or(1, |key| partition_of_key(key.as_bytes(), 5));
+            .map_or(1, |key| Partitioner::Murmur2.partition(key.as_bytes(), 5));
         assert_eq!(partition, expected, "{record:?}");
     }
 }

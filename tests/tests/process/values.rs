@@ -1,6 +1,7 @@
 //! Value formats, validation and searches by value.
 
 mod cli;
+mod defaults;
 mod formats;
 mod validation;
 

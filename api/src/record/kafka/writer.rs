@@ -1,7 +1,7 @@
 //! Encoding records as a Kafka batch.
 
 use super::{HEAD, KafkaRecord, headers, put_bytes, put_varint, sign};
-use crate::record::{Batch, ValueKind};
+use crate::record::Batch;
 use bytes::{BufMut, Bytes, BytesMut};
 
 /// Writes a batch in Kafka's format, without compression or a producer id, because readers need
@@ -74,7 +74,7 @@ pub(super) fn write_batch(plain: &Batch, span: u32) -> BytesMut {
             delta: u32::try_from(record.offset - plain.base_offset()).expect("within a batch"),
             timestamp_delta: record.timestamp_ms - first,
             key: record.key,
-            value: (record.kind != ValueKind::None).then_some(record.value),
+            value: record.value_bytes().as_deref(),
             headers,
         });
     }

@@ -4,7 +4,7 @@ use super::*;
 use crate::ids::LeaderEpoch;
 use crate::record::BatchBuilder;
 use crate::record::kafka::{KafkaRecord, Writer};
-use ValueFormat::{Auto, Bytes, Json, Text};
+use ValueFormat::{Auto, Bytes, Json, Legacy, Text};
 use proptest::prelude::*;
 
 fn from_kafka(value: &[u8]) -> Batch {
@@ -34,7 +34,7 @@ fn read(stored: &Batch, format: ValueFormat) -> String {
 
 #[test]
 fn each_format_shows_a_kafka_value_in_its_own_way() {
-    for (value, auto, json, text) in [
+    for (value, legacy, json, text) in [
         ("a", r#""a""#, r#""a""#, r#""a""#),
         (r#""a""#, r#""a""#, r#""a""#, r#""\"a\"""#),
         ("\"a\"\t", r#""\"a\"\t""#, r#""a""#, r#""\"a\"\t""#),
@@ -45,8 +45,55 @@ fn each_format_shows_a_kafka_value_in_its_own_way() {
         ("", r#""""#, r#""""#, r#""""#),
     ] {
         let stored = from_kafka(value.as_bytes());
-        let shown = [Auto, Json, Text, Bytes].map(|format| read(&stored, format));
-        assert_eq!(shown, [auto, json, text, &format!("<{value}>")]);
+        let shown = [Legacy, Json, Text, Bytes].map(|format| read(&stored, format));
+        assert_eq!(shown, [legacy, json, text, &format!("<{value}>")]);
+    }
+}
+
+#[test]
+fn a_kafka_value_is_json_only_if_it_is_an_object_or_an_array() {
+    for text in ["12", "007", "1.10", "null", "true", "\"Smith\"", "{", ""] {
+        let expected = serde_json::to_string(text).unwrap();
+        assert_eq!(read(&from_kafka(text.as_bytes()), Auto), expected);
+    }
+    for json in ["{}", "[1] ", " [1]", "[\"a\"]\t"] {
+        assert_eq!(read(&from_kafka(json.as_bytes()), Auto), json.trim());
+    }
+}
+
+#[test]
+fn an_http_value_keeps_its_type_and_a_string_loses_its_quotes() {
+    for (json, bytes) in [
+        ("12", "12"),
+        ("null", "null"),
+        (r#""12""#, "12"),
+        (r#""[1]""#, "[1]"),
+        (r#""\"a\"\t""#, "\"a\"\t"),
+        (r#""""#, ""),
+    ] {
+        let sent = from_http(ValueKind::Json, json.as_bytes());
+        let stored = &sent.with_values(|it| it.stored_in(Auto)).unwrap()[0];
+        assert_eq!(read(stored, Auto), json);
+
+        let fetched = Batch::of_kafka(&stored.to_kafka().unwrap()).unwrap().0;
+        assert_eq!(read(&fetched, Bytes), format!("<{bytes}>"));
+    }
+}
+
+#[test]
+fn padding_is_reported_only_if_the_json_does_not_show_what_was_sent() {
+    for (value, format, expected) in [
+        (" [1]\n", Auto, Some([" ", "\n"])),
+        ("12\n", Json, Some(["", "\n"])),
+        ("\"a\"", Legacy, Some(["", ""])),
+        ("\"a\"", Auto, None),
+        ("12", Legacy, None),
+        ("[1]", Auto, None),
+        ("a\n", Auto, None),
+    ] {
+        let page = marked(&from_kafka(value.as_bytes()));
+        let padding = page.records().next().unwrap().padding_in(format);
+        assert_eq!(padding, expected.map(|it| it.map(str::to_owned)), "{value}");
     }
 }
 

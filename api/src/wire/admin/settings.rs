@@ -68,7 +68,7 @@ pub struct TopicPatch {
     /// How values are returned over HTTP, and what validation requires of them.
     #[serde(
         default,
-        deserialize_with = "null_as_default",
+        deserialize_with = "null_as_auto",
         skip_serializing_if = "Option::is_none"
     )]
     pub value_format: Option<ValueFormat>,
@@ -86,7 +86,7 @@ pub struct TopicPatch {
         skip_serializing_if = "Option::is_none"
     )]
     pub validation: Option<Validation>,
-    /// The JSON Schema of the values, of at most 32 KiB; `null` removes it. Requires the format `json`.
+    /// The JSON Schema of the values, of at most 32 KiB; `null` removes it. A first schema implies the format `json` and the validation `enforce`.
     #[serde(default, with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<serde_json::Value>))]
     pub schema: Option<Option<Schema>>,
@@ -109,7 +109,7 @@ pub struct TopicPatch {
     #[serde(default, with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<serde_json::Value>))]
     pub owner: Option<Option<serde_json::Value>>,
-    /// How a record's key selects its partition: `crc32c` (default), or `murmur2` as in Kafka's Java client.
+    /// How a record's key selects its partition: `murmur2` (default) as in Kafka's Java client, or `crc32c`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub partitioner: Option<Partitioner>,
@@ -140,16 +140,17 @@ impl TopicPatch {
             retention_groups: Some(config.retention_groups()).filter(|groups| !groups.is_empty()),
             compact: config.compact.then_some(true),
             index_keys: config.index_keys().then_some(true),
-            value_format: Some(config.value_format()).filter(|it| !it.is_default()),
+            value_format: Some(config.value_format()),
             key_format: Some(config.key_format()).filter(|it| !it.is_default()),
-            validation: Some(config.validation()).filter(|it| !it.is_default()),
+            validation: Some(config.validation())
+                .filter(|it| !it.is_default() || config.schema().is_some()),
             schema: config.schema().map(Some),
             sqs: config.sqs().map(Some),
             max_record_bytes: config.max_record_bytes.map(Some),
             compression: config.compression.map(Some),
             unclean_election: config.unclean_election.then_some(true),
             owner: None,
-            partitioner: Some(config.partitioner).filter(|partitioner| !partitioner.is_default()),
+            partitioner: Some(config.partitioner),
             dedup_window_ms: config.dedup_window_ms.map(Some),
             kafka_settings: kafka_settings.collect(),
         }
@@ -157,7 +158,7 @@ impl TopicPatch {
 
     /// Returns whether the patch has a format, validation or a schema.
     pub fn describes_values(&self) -> bool {
-        self.value_format.is_some()
+        self.value_format.is_some_and(|it| !it.is_default())
             || self.key_format.is_some()
             || self.validation.is_some()
             || self.schema.is_some()
@@ -237,7 +238,7 @@ pub struct TopicCreation {
     /// What happens to a value that does not match `value_format` or `schema`. Requires the format `json` or `text`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub validation: Option<Validation>,
-    /// The JSON Schema of the values, of at most 32 KiB. Requires the format `json`.
+    /// The JSON Schema of the values, of at most 32 KiB. It implies the format `json` and the validation `enforce`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<serde_json::Value>))]
     pub schema: Option<Schema>,
@@ -258,7 +259,7 @@ pub struct TopicCreation {
     /// Opaque JSON that identifies the program that manages the topic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<serde_json::Value>,
-    /// How a record's key selects its partition: `crc32c` (default), or `murmur2` as in Kafka's Java client.
+    /// How a record's key selects its partition: `murmur2` (default) as in Kafka's Java client, or `crc32c`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub partitioner: Option<Partitioner>,
@@ -363,6 +364,11 @@ fn null_as_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
     from: D,
 ) -> Result<Option<T>, D::Error> {
     Ok(Some(Option::deserialize(from)?.unwrap_or_default()))
+}
+
+/// Reads `null` as the format that a new topic gets.
+fn null_as_auto<'de, D: Deserializer<'de>>(from: D) -> Result<Option<ValueFormat>, D::Error> {
+    Ok(Option::deserialize(from)?.or(Some(ValueFormat::Auto)))
 }
 
 /// Implements `Serialize` and `Deserialize` for a type that has `#[serde(remote = "Self")]`. The

@@ -22,8 +22,8 @@ impl SecretFile {
     }
 
     pub(super) fn read_blocking(&self) -> anyhow::Result<String> {
-        let text = pubsub_client::credentials::read_text(&self.0)
-            .context("cannot read clientSecretFile")?;
+        let text =
+            pubsub_client::text::read_file(&self.0).context("cannot read clientSecretFile")?;
         let secret = text.trim();
         ensure!(!secret.is_empty(), "clientSecretFile is empty");
         Ok(secret.to_owned())

@@ -61,8 +61,8 @@ pub(crate) struct CreateTopicResponse {
             `zstd` or `none` (default)"),
         ("unclean_election" = Option<bool>, Query, description = "Elect an out-of-sync replica when no in-sync replica is alive: \
             acknowledged records are LOST"),
-        ("partitioner" = Option<String>, Query, description = "How a record's key selects its partition: `crc32c` \
-            (default), or `murmur2` as in Kafka's Java client"),
+        ("partitioner" = Option<String>, Query, description = "How a record's key selects its partition: `murmur2` \
+            (default) as in Kafka's Java client, or `crc32c`"),
         ("dedup_window_ms" = Option<u64>, Query, minimum = 1, maximum = 604800000, description = "How long the \
             topic remembers an `Idempotency-Key`, in milliseconds; default 120000"),
         ("min_isr" = Option<u32>, Query, minimum = 1, maximum = 9, description = "Minimum number of in-sync \

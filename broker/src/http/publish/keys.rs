@@ -1,6 +1,5 @@
-//! Checks that a record's key belongs to the partition that it is sent to. Topics with the
-//! `murmur2` partitioner need this check, because older clients choose partitions with a different
-//! hash.
+//! Checks that a record's key belongs to the partition that it is sent to, unless the user has
+//! chosen that partition.
 
 use super::body::Body;
 use super::json::NewRecord;
@@ -12,9 +11,8 @@ use pubsub_core::dedup::Layout;
 /// Returns the single partition that all records go to, or `None` if each record is placed
 /// separately.
 ///
-/// A binary batch is never split between partitions. If the topic does not use the default
-/// partitioner and the request names no partition, the first key in such a batch determines the
-/// partition.
+/// A binary batch is never split between partitions. If the request names no partition, the first
+/// key in such a batch determines it.
 ///
 /// # Errors
 /// 422 if a record's key belongs to another partition. Nothing was published.
@@ -25,16 +23,14 @@ pub(super) fn checked_partition(
     body: &Body<'_>,
 ) -> ServiceResult<Option<u32>> {
     let partitioner = layout.partitioner();
-    // Skip the key check if the topic uses the default partitioner.
-    //
-    // Also skip it if the request names a partition and the topic's partitioner, which shows that
-    // the client uses the right hash. That client may still choose another partition than the
+    // A client that hashes keys itself names its partitioner, which is out of date if the topic was
+    // altered or recreated. With the right one, it may still choose another partition than the
     // broker would, if it does not know of newly added partitions yet. Kafka allows that too.
-    if partitioner.is_default()
-        || (wanted.partitioner == Some(partitioner) && wanted.partition.is_some())
-    {
+    let is_outdated = wanted.partitioner.is_some_and(|used| used != partitioner);
+    if layout.partitions() == 1 || (wanted.partition.is_some() && !is_outdated) {
         return Ok(wanted.partition);
     }
+
     let of_key = |key: &[u8]| partitioner.partition(key, layout.partitions());
     let chosen = wanted.partition.or_else(|| match body {
         Body::Batch { plain, .. } => plain.records().find_map(|record| record.key).map(of_key),
@@ -55,8 +51,8 @@ pub(super) fn checked_partition(
         return Ok(Some(chosen));
     }
     let msg = format!(
-        "topic {} uses the {} partitioner, and a record's key does not belong to partition {chosen}: omit the \
-         partition, or upgrade the client to 0.3.0 or later",
+        "topic {} uses the {} partitioner, and a record's key does not belong to partition {chosen}: send each \
+         record to its key's partition, or let the broker choose",
         topic.name,
         partitioner.name()
     );

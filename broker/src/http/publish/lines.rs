@@ -60,7 +60,9 @@ impl<'a> Lines<'a> {
                 continue;
             }
             let record = read_line(line, index + 1, most)?;
+            // A string may be stored with a mark of one byte.
             let more = FRAME_BYTES
+                + usize::from(record.value.starts_with(b"\""))
                 + record.key.as_ref().map_or(0, |key| key.len())
                 + record.headers.len()
                 + record.value.len();

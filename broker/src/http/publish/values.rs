@@ -8,6 +8,7 @@ use crate::service::publish::validation::{self, Invalid, Values};
 use bytes::Bytes;
 use pubsub_core::ids::Offset;
 use pubsub_core::record::{Record, TypedValue, ValueKind};
+use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::formats::{INVALID_VALUE, ValueFormat};
 use std::borrow::Cow;
 
@@ -29,22 +30,13 @@ impl InvalidRecord {
     }
 }
 
-/// Returns a value as a topic with this format stores it.
-fn stored<'a>(record: &Record<'a>, format: ValueFormat) -> TypedValue<'a> {
-    let bare = format.stores_bare_strings().then(|| record.string());
-    match bare.flatten() {
-        Some(text) => (ValueKind::Bytes, text),
-        None => (record.kind, record.value.into()),
-    }
-}
-
 impl NewRecord<'_> {
     /// Returns the value as a topic with this format stores it. A copy of a Kafka record says itself
     /// whether its string has quotes.
     pub(super) fn stored_value(&self, format: ValueFormat) -> TypedValue<'_> {
         match self.kafka {
             Some(_) => (self.kind, Cow::Borrowed(&self.value)),
-            None => stored(&self.as_record(), format),
+            None => self.as_record().stored_in(format),
         }
     }
 
@@ -79,14 +71,18 @@ impl Publish<'_> {
     pub(super) fn formatted_body<'a>(&self, body: Body<'a>) -> ServiceResult<Body<'a>> {
         let format = self.format();
         match &body {
-            Body::Batch { sent, plain } if format.stores_bare_strings() => {
-                let converted = plain.with_values(|record| stored(record, format));
+            Body::Batch { sent, plain } => {
+                let converted = plain.with_values(|record| record.stored_in(format));
                 let converted = converted.map_err(|error| internal("convert values", &error))?;
-                Ok(match &converted[..] {
-                    [same] if same == plain => body,
-                    [shorter] => Body::like(sent, shorter.clone()),
-                    _ => unreachable!("a string is longer than its text"),
-                })
+                match &converted[..] {
+                    [same] if same == plain => Ok(body),
+                    [other] => Ok(Body::like(sent, other.clone())),
+                    _ => Err(ServiceError::new(
+                        ProblemCode::RecordTooLarge,
+                        "the batch is too large, because each string is stored with one more byte: \
+                         send fewer records",
+                    )),
+                }
             }
             _ => Ok(body),
         }

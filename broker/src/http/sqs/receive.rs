@@ -197,7 +197,7 @@ fn message<'a>(input: &Receive, account: &Account, queue: &Queue, job: &'a Job) 
     let has_failed = headers.contains_key(TOPIC_ID_HEADER);
     let is_added = |name: &str| has_failed && ADDED_HEADERS.contains(&name);
     let mut own = Attributes::of_headers(&headers, |it| input.wants_attribute(it) && !is_added(it));
-    let (body, encoding) = body_of(record.value_bytes().unwrap_or_default());
+    let (body, encoding) = body_of(record.value_bytes());
     if let Some(encoding) = encoding {
         own.insert_text(ENCODING_ATTRIBUTE, encoding);
     }
@@ -223,7 +223,10 @@ fn message<'a>(input: &Receive, account: &Account, queue: &Queue, job: &'a Job) 
 }
 
 /// Returns the body for a value, and its encoding if it is not the value itself.
-fn body_of(value: Cow<'_, [u8]>) -> (Cow<'_, str>, Option<&'static str>) {
+fn body_of(value: Option<Cow<'_, [u8]>>) -> (Cow<'_, str>, Option<&'static str>) {
+    let Some(value) = value else {
+        return ("null".into(), Some("tombstone"));
+    };
     if value.is_empty() {
         return ("null".into(), Some("empty"));
     }
@@ -257,7 +260,7 @@ fn system_attributes(
     let key = job
         .record()
         .key
-        .map(|key| body_of(key.into()).0.into_owned());
+        .map(|key| body_of(Some(key.into())).0.into_owned());
     let all = [
         ("SenderId", Some(account.id().to_owned())),
         ("SentTimestamp", Some(sent_ms)),

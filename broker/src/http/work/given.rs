@@ -19,14 +19,16 @@ fn write(out: &mut Vec<u8>, job: &Job, requested: Formats, topic: Option<&str>) 
         out.extend_from_slice(b",\"topic\":");
         write_value(out, topic);
     }
+
+    let record = job.record();
+    let formats = requested.or(job.formats);
+    if let Some(padding) = record.padding_in(formats.value.unwrap_or_default()) {
+        out.extend_from_slice(b",\"value_padding\":");
+        write_value(out, padding);
+    }
+
     let start = out.len();
-    write_record(
-        out,
-        receipt.partition,
-        &job.record(),
-        requested.or(job.formats),
-        Layout::Document,
-    );
+    write_record(out, receipt.partition, &record, formats, Layout::Document);
     // Replace the record's opening brace with a comma, so that its fields continue this object.
     out[start] = b',';
 }

@@ -9,6 +9,7 @@ use pubsub_core::access::{Action, DEAD_LETTERS, Identity, What};
 use pubsub_core::control::image::{Image, TopicEntry};
 use pubsub_core::control::{bounded_replication_factor, check_partition_quota};
 use pubsub_core::describe;
+use pubsub_core::feature::Feature;
 use pubsub_core::group::work::{DeadLetters, WorkingOn};
 use pubsub_core::ids::{GroupId, TopicName};
 use pubsub_core::limits::TOPIC_NAME_BYTES_MAX;
@@ -106,14 +107,15 @@ pub(crate) async fn dead_letter_topic(
                         .max_record_bytes
                         .filter(|_| config.allows_large_records()),
                 );
-            if name.strip_suffix(DEAD_LETTERS) == Some(source.name.as_str()) {
-                request.value_format = Some(config.value_format).filter(|it| !it.is_default());
-                request.key_format = Some(config.key_format).filter(|it| !it.is_default());
-            } else if config
-                .sqs
-                .as_ref()
-                .is_some_and(|it| it.created_ms.is_some())
-            {
+            // Below this level, a topic without a format gets `legacy` anyway.
+            let may_name_legacy = image.has(Feature::Release0_6);
+            request.value_format =
+                Some(config.value_format).filter(|it| may_name_legacy || !it.is_default());
+            request.key_format = Some(config.key_format).filter(|it| !it.is_default());
+
+            let is_named = name.strip_suffix(DEAD_LETTERS) != Some(source.name.as_str());
+            let source_queue = config.sqs.as_ref();
+            if is_named && source_queue.is_some_and(|it| it.created_ms.is_some()) {
                 // The target of a redrive policy was deleted. SQS clients must see its successor.
                 let mut queue = SqsQueue::default();
                 queue.created_ms = Some(crate::clock::trusted_ms());

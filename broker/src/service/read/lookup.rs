@@ -9,6 +9,7 @@ use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, unavailable, unreadable};
 use crate::service::limits::memory::Lease;
 use crate::service::read::fetch::{Reading, reserve_read};
+use crate::service::read::formats::marks_all_scalars;
 use crate::service::router::Operation;
 use crate::service::router::attempts::Destination;
 use crate::service::router::reply::WithBatches;
@@ -238,12 +239,16 @@ impl Operation for ReadRecord {
                 other => unreadable(&other),
             })?;
         let batch = batches.first().ok_or_else(|| replaced(at))?;
-        let record = batch
+        let mut record = batch
             .records()
             .find(|record| record.offset == offset)
             .ok_or_else(|| replaced(at))?;
+        let keeps_mark = marks_all_scalars(service);
+        if !keeps_mark {
+            record.value = record.value_with_string_marks();
+        }
         service.metrics.records_read.inc_by(1);
-        if batch.count() == 1 {
+        if batch.count() == 1 && keeps_mark {
             return Ok(WithBatches((), vec![batch.clone()]));
         }
         Ok(WithBatches(

@@ -198,7 +198,8 @@ fn certified_key(
 }
 
 fn read(file: &Path) -> Result<String, String> {
-    std::fs::read_to_string(file).map_err(|error| format!("can't read {}: {error}", file.display()))
+    pubsub_client::text::read_file(file)
+        .map_err(|error| format!("can't read {}: {error}", file.display()))
 }
 
 fn certificates(pem: &[u8], option: &str) -> Result<Vec<CertificateDer<'static>>, String> {

@@ -3,7 +3,6 @@
 
 use super::source::LINE_BYTES_MAX;
 use crate::publish::recipe::Refusal;
-use encoding_rs::{Decoder, DecoderResult, Encoding};
 use std::io::BufRead;
 
 /// The parser's position relative to the JSON array that it reads.
@@ -21,32 +20,25 @@ enum ParserState {
 /// caller must check that each element is valid JSON.
 pub(super) struct Elements<R> {
     source: R,
-    decoder: Decoder,
-    /// The decoded text. `used` is the number of its bytes that were consumed.
-    text: String,
+    /// The text that was last read. `used` is the number of its bytes that were consumed.
+    text: Vec<u8>,
     used: usize,
-    /// `Some` once the source has no more text: `Ok` if the input has ended, or the error message
-    /// if reading failed.
-    end: Option<Result<(), String>>,
     place: ParserState,
 }
 
 impl<R: BufRead> Elements<R> {
-    pub(super) fn new(source: R, encoding: &'static Encoding) -> Self {
-        let decoder = encoding.new_decoder_with_bom_removal();
+    pub(super) fn new(source: R) -> Self {
         Self {
             source,
-            decoder,
-            text: String::new(),
+            text: Vec::new(),
             used: 0,
-            end: None,
             place: ParserState::Outside,
         }
     }
 
     /// Returns whether reading the next element may block.
     pub(super) fn waits(&self) -> bool {
-        !self.text.as_bytes()[self.used..].contains(&b'}')
+        !self.text[self.used..].contains(&b'}')
     }
 
     /// Returns the next element, or `None` after the last.
@@ -106,35 +98,15 @@ impl<R: BufRead> Elements<R> {
     }
 
     fn byte(&mut self) -> Result<Option<u8>, Refusal> {
-        while self.used == self.text.len() {
-            if let Some(end) = &self.end {
-                return end.clone().map(|()| None).map_err(Refusal::new);
-            }
-            self.decode()
-                .map_err(|error| Refusal::new(error.to_string()))?;
+        if self.used == self.text.len() {
+            let more = self.source.fill_buf();
+            self.text = more.map_err(|error| Refusal::unread(&error))?.to_vec();
+            self.source.consume(self.text.len());
+            self.used = 0;
         }
-        self.used += 1;
-        Ok(Some(self.text.as_bytes()[self.used - 1]))
-    }
 
-    fn decode(&mut self) -> std::io::Result<()> {
-        let bytes = self.source.fill_buf()?;
-        let is_last = bytes.is_empty();
-        let room = self
-            .decoder
-            .max_utf8_buffer_length_without_replacement(bytes.len());
-        self.text = String::with_capacity(room.expect("a buffer is small"));
-        self.used = 0;
-        let (result, count) =
-            self.decoder
-                .decode_to_string_without_replacement(bytes, &mut self.text, is_last);
-        self.source.consume(count);
-        self.end = match result {
-            DecoderResult::Malformed(..) => {
-                Some(Err(format!("not {} text", self.decoder.encoding().name())))
-            }
-            DecoderResult::InputEmpty | DecoderResult::OutputFull => is_last.then_some(Ok(())),
-        };
-        Ok(())
+        let byte = self.text.get(self.used).copied();
+        self.used += usize::from(byte.is_some());
+        Ok(byte)
     }
 }

@@ -149,6 +149,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use pubsub_core::wire::admin::Partitioner;
+    use pubsub_core::wire::formats::ValueFormat;
 
     fn names(text: &str) -> Vec<String> {
         declared(text)
@@ -221,6 +222,7 @@ mod tests {
                 .with_replication_factor(Some(2))
                 .with_min_isr(Some(1))
                 .with_retention_ms(Some(5))
+                .with_value_format(Some(ValueFormat::Legacy))
                 .with_partitioner(Some(Partitioner::Murmur2));
             assert_eq!(declared.topics, [expected]);
             assert!(declared.left_out.contains("owner"));

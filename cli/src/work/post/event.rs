@@ -55,13 +55,7 @@ impl Event {
         let content_type = declared_type
             .filter(|_| is_event || passes_content_type)
             .unwrap_or_else(|| default_content_type(record).to_owned());
-        // The CloudEvents Kafka binding represents an event without data as a record without a
-        // value.
-        let body = if is_event && record.value.get() == "null" {
-            Vec::new()
-        } else {
-            body_of(record, &content_type)
-        };
+        let body = value(record);
 
         let mut headers = vec![("content-type".to_owned(), content_type)];
         if !is_structured {
@@ -194,42 +188,13 @@ fn attributes(
 }
 
 fn default_content_type(record: &ReadRecord) -> &'static str {
-    if record.value_encoding.is_some() {
+    if record.value_encoding.is_some() || record.is_tombstone() {
         "application/octet-stream"
-    } else if record.value.get().starts_with('"') {
+    } else if record.value.get().starts_with('"') && record.value_padding.is_none() {
         "text/plain; charset=utf-8"
     } else {
         "application/json"
     }
-}
-
-/// Returns the record's value as a request body of the given content type.
-fn body_of(record: &ReadRecord, media_type: &str) -> Vec<u8> {
-    let essence = media_type
-        .split(';')
-        .next()
-        .unwrap_or_default()
-        .trim()
-        .to_ascii_lowercase();
-    let is_json = record.value_encoding.is_none()
-        && (essence.ends_with("/json") || essence.ends_with("+json"));
-    let is_string = record.value.get().starts_with('"');
-    match value(record) {
-        // Brokers return both plain text values and JSON strings as JSON strings, so the original
-        // form is unknown here. If the content type is JSON, send the value as a quoted JSON
-        // string. The exception is text that is itself a JSON object or array, which is sent
-        // unquoted.
-        text if is_json && is_string && !is_document(&text) => {
-            record.value.get().as_bytes().to_vec()
-        }
-        bytes => bytes,
-    }
-}
-
-/// Returns whether text is a JSON object or array.
-fn is_document(text: &[u8]) -> bool {
-    matches!(text.trim_ascii_start().first(), Some(b'{' | b'['))
-        && serde_json::from_slice::<serde::de::IgnoredAny>(text).is_ok()
 }
 
 /// Returns the `pubsub-*` HTTP headers, which describe the record and the delivery attempt.
@@ -243,6 +208,9 @@ fn metadata(topic: &str, group: &str, taken: &TakenRecord) -> Vec<(&'static str,
         ("pubsub-attempt", taken.attempt.to_string()),
         ("pubsub-headers", ascii_json(record.headers.get())),
     ];
+    if record.is_tombstone() {
+        headers.push(("pubsub-tombstone", "true".to_owned()));
+    }
     if let Some(key) = &record.key {
         let binary = record
             .key_encoding

@@ -22,19 +22,17 @@ pub(super) fn read(
         return Ok(text.map(|text| (variable, text.to_string_lossy().into_owned())));
     };
 
-    let mut text = String::new();
     let mut limited = std::fs::File::open(file)
         .map_err(|error| unreadable(option, &error))?
         .take(FILE_BYTES_MAX + 1);
-    limited
-        .read_to_string(&mut text)
-        .map_err(|error| unreadable(option, &error))?;
+    let text = pubsub_client::text::read_all(&mut limited);
 
     if limited.limit() == 0 {
         return Err(format!(
             "the file that {option} names is larger than {FILE_BYTES_MAX} bytes"
         ));
     }
+    let text = text.map_err(|error| unreadable(option, &error))?;
     Ok(Some((option, text)))
 }
 

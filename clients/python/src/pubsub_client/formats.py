@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Literal, get_args
 
 #: `bytes` returns the exact bytes, and `text` a string if they are UTF-8. `json` returns whatever is valid JSON as a parsed value.
-ValueFormat = Literal["auto", "json", "text", "bytes"]
+ValueFormat = Literal["auto", "json", "text", "bytes", "legacy"]
 #: `auto` returns a string if the key is UTF-8.
 KeyFormat = Literal["auto", "bytes"]
 

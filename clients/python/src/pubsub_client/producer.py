@@ -110,7 +110,7 @@ class ProducerCore:
         self._generate_keys_from = 0.0
         self._begin()
         self._partitions = 0
-        #: The topic's partitioner, unless it is the default.
+        #: The topic's partitioner, once it is known.
         self._partitioner: Optional[str] = None
         self._counted = 0.0
         self._next_turn = random.randrange(1 << 16)
@@ -244,7 +244,7 @@ class ProducerCore:
         try:
             topic = yield from self._transport.json(request)
             known = int(topic["partition_count"])
-            self._partitioner = topic.get("config", {}).get("partitioner")
+            self._partitioner = topic.get("config", {}).get("partitioner", "crc32c")
         except PubsubError:
             if known == 0:
                 raise

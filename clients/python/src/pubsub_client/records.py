@@ -240,10 +240,10 @@ def _murmur2(data: bytes) -> int:
     return total ^ (total >> 15)
 
 
-def partition_of_key(key: Union[str, bytes], partitions: int, partitioner: str = "crc32c") -> int:
+def partition_of_key(key: Union[str, bytes], partitions: int, partitioner: str = "murmur2") -> int:
     """Return the partition of a key, as brokers and all clients choose it.
 
-    The topic's `partitioner` is `crc32c` (mixed as in MurmurHash3), or `murmur2` as in Kafka's Java client.
+    The topic's `partitioner` is `murmur2` as in Kafka's Java client, or `crc32c` if its settings name none.
     """
     data = key.encode() if isinstance(key, str) else key
     if partitioner == "murmur2":

@@ -103,7 +103,7 @@ async fn fill(cluster: &Cluster, topic: &str) {
     call(
         cluster,
         "POST /admin/topics?wait=ready",
-        json!({"name": topic, "partitions": 3, "rf": 1}),
+        json!({"name": topic, "partitions": 3, "rf": 1, "value_format": "legacy"}),
     )
     .await;
     for partition in 0..3 {
@@ -215,7 +215,7 @@ async fn after_a_restore_revoking_a_grant_still_stops_dead_letters() {
     let (source, target) = tokio::join!(cluster(), cluster());
     let root = token(Subject::Administrator);
     for name in ["shop", "foreign"] {
-        let topic = json!({"name": name, "partitions": 1});
+        let topic = json!({"name": name, "partitions": 1, "value_format": "legacy"});
         call(&source, "POST /admin/topics?wait=ready", topic).await;
     }
     call(&source, "POST /topics/shop/publish", json!({"value": 1})).await;

@@ -319,7 +319,9 @@ async fn groups_queues_delays_tenants_and_grants_continue_in_a_reinstalled_clust
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_of_all_format_versions_share_chunks_and_are_pruned_together() {
     let world = World::start().await;
-    world.create(json!({"name": "orders"})).await;
+    world
+        .create(json!({"name": "orders", "value_format": "legacy"}))
+        .await;
     world.publish("orders", 1, "a").await;
     let (first, _) = world.back_up().await;
     let limit = json!({"topic": "orders", "rate_limit": 10});
@@ -327,6 +329,9 @@ async fn backups_of_all_format_versions_share_chunks_and_are_pruned_together() {
     world.back_up().await;
     let fair = json!({"topic": "orders", "fair": true});
     call(&world.cluster, "PATCH /groups/workers", fair).await;
+    world.back_up().await;
+    let auto = json!({"value_format": "auto"});
+    call(&world.cluster, "PATCH /admin/topics/orders", auto).await;
     let (last, _) = world.back_up().await;
 
     let mut versions = Vec::new();
@@ -335,7 +340,7 @@ async fn backups_of_all_format_versions_share_chunks_and_are_pruned_together() {
         versions.push(document["version"].as_u64().unwrap());
     }
     versions.sort_unstable();
-    assert_eq!(versions, [3, 5, 7]);
+    assert_eq!(versions, [3, 5, 7, 9]);
 
     world.run("backups prune URL --keep 1ms").await;
     assert_eq!(world.ids().await, [last]);

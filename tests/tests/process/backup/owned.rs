@@ -62,3 +62,55 @@ async fn a_topic_that_is_in_use_is_not_changed() {
     let after = call(&cluster, "GET /admin/topics/prices", Value::Null).await;
     assert_eq!(after, before);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_topic_keeps_its_partitioner_and_format_whoever_created_it() {
+    let cluster = Cluster::ready(crate::damage::settings(1, &[])).await;
+    let originals = [
+        json!({"name": "old", "partitioner": "crc32c", "value_format": "legacy"}),
+        json!({"name": "new"}),
+        json!({"name": "declared", "value_format": "text"}),
+    ];
+    let names = ["old", "new", "declared"];
+    for (original, name) in originals.into_iter().zip(names) {
+        call(&cluster, "POST /admin/topics?wait=ready", original).await;
+        let publish = format!("POST /topics/{name}/publish");
+        call(&cluster, &publish, json!({"value": "12"})).await;
+    }
+    let describe = async || {
+        let mut found = Vec::new();
+        for name in names {
+            let topic = call(&cluster, &format!("GET /admin/topics/{name}"), Value::Null).await;
+            let read = format!("GET /topics/{name}/records?from=0&value_format=bytes");
+            let bytes = &call(&cluster, &read, Value::Null).await["records"][0]["value"];
+            let config = &topic["config"];
+            found.push(json!([
+                config["partitioner"],
+                config["value_format"],
+                bytes
+            ]));
+        }
+        found
+    };
+    let before = describe().await;
+    let dir = cluster.dir().join("backup").display().to_string();
+    let manifest = done(&pubsub(&cluster, &["backup", &dir, "-q", "-o", "json"]).await);
+    assert_eq!(manifest["version"], 8);
+
+    for has_owner in [false, true] {
+        for name in names {
+            call(
+                &cluster,
+                &format!("DELETE /admin/topics/{name}"),
+                Value::Null,
+            )
+            .await;
+            if has_owner {
+                let declared = json!({"name": name, "owner": {"uid": "new"}});
+                call(&cluster, "POST /admin/topics?wait=ready", declared).await;
+            }
+        }
+        done(&pubsub(&cluster, &["restore", &dir]).await);
+        assert_eq!(describe().await, before);
+    }
+}

@@ -36,7 +36,7 @@ async fn job(cluster: &Cluster, offset: u64) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_queue_keeps_its_rate_limit_jitter_and_snoozed_and_cancelled_jobs() {
     let (source, target) = tokio::join!(single_broker(), single_broker());
-    let topic = json!({"name": "jobs", "partitions": 1});
+    let topic = json!({"name": "jobs", "partitions": 1, "value_format": "legacy"});
     call(&source, "POST /admin/topics?wait=ready", topic).await;
     for value in 0..3 {
         let record = json!({"value": value});

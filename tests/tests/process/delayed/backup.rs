@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use pubsub_core::backup::cursor;
 use pubsub_core::delay::partition_of;
 use pubsub_core::ids::{TopicId, TopicPartition};
-use pubsub_core::wire::client::partition_of_key;
+use pubsub_core::wire::admin::Partitioner;
 use pubsub_tests::cluster::Cluster;
 use pubsub_tests::cluster::process::binary;
 use pubsub_tests::cluster::topic::{Topic, unique};
@@ -113,7 +113,7 @@ async fn a_backup_has_a_record_that_is_delivered_to_a_new_partition_while_it_run
     } = layout(&cluster).await;
     let key = (0_u32..)
         .map(|number| format!("k{number}"))
-        .find(|key| partition_of_key(key.as_bytes(), PARTITIONS) == new_partition)
+        .find(|key| Partitioner::Murmur2.partition(key.as_bytes(), PARTITIONS) == new_partition)
         .unwrap();
     let record = |value: &str| Content::json(json!({"key": key, "value": value}).to_string());
 

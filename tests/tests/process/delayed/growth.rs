@@ -2,7 +2,7 @@
 
 use super::pending::{CLUSTER, HOUR_MS, list, publish_at, pubsub};
 use super::{all, wall_ms};
-use pubsub_core::wire::client::partition_of_key;
+use pubsub_core::wire::admin::Partitioner;
 use pubsub_tests::cluster::topic::{Topic, unique};
 use pubsub_tests::http::{Content, Http};
 use serde_json::json;
@@ -48,7 +48,7 @@ async fn a_key_keeps_its_order_when_partitions_are_added_between_its_records() {
 
     assert_eq!(by_key.len(), KEYS);
     for (key, found) in by_key {
-        let partition = partition_of_key(key.as_bytes(), PARTITIONS);
+        let partition = Partitioner::Murmur2.partition(key.as_bytes(), PARTITIONS);
         // On a slow machine, the first record is due while the topic has only partition 0.
         assert!(
             found == [(partition, 1), (partition, 2)] || found == [(0, 1), (partition, 2)],
@@ -84,7 +84,7 @@ async fn a_restore_puts_the_records_of_a_key_into_one_queue_in_their_order() {
     let mut by_key = BTreeMap::<String, Vec<u64>>::new();
     for record in list(&copy, 1, 1_000).await {
         let key = record["key"].as_str().unwrap();
-        let partition = partition_of_key(key.as_bytes(), PARTITIONS);
+        let partition = Partitioner::Murmur2.partition(key.as_bytes(), PARTITIONS);
         assert_eq!(record["partition"], partition, "{record}");
 
         let value = record["value"].as_u64().unwrap();

@@ -31,9 +31,9 @@ fn batch(keys: &[&str]) -> Content {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_broker_chooses_as_java_does_and_refuses_a_key_in_another_partition() {
+async fn the_broker_chooses_as_java_does_and_refuses_the_choice_of_another_partitioner() {
     let cluster = CLUSTER.get().await;
-    let topic = Topic::create(&cluster, 1, "murmur2", "partitions=5&partitioner=murmur2").await;
+    let topic = Topic::create(&cluster, 1, "murmur2", "partitions=5").await;
     for (key, partition) in KEYS {
         for content in [keyed(key), batch(&[key, key])] {
             assert_eq!(
@@ -51,11 +51,13 @@ async fn the_broker_chooses_as_java_does_and_refuses_a_key_in_another_partition(
         json!({"records": [{"key": "21", "value": 1}, {"key": "abc", "value": 1}]}).to_string();
     let lines = "{\"key\": \"21\", \"value\": 1}\n{\"key\": \"abc\", \"value\": 1}";
     for (query, content) in [
-        ("?partition=0", keyed("abc")),
         ("?partition=0&partitioner=crc32c", keyed("abc")),
-        ("?partition=0&delay_ms=1", keyed("abc")),
-        ("?partition=0", Content::json(many)),
-        ("?partition=0", Content::of(NDJSON, lines)),
+        ("?partition=0&partitioner=crc32c&delay_ms=1", keyed("abc")),
+        ("?partition=0&partitioner=crc32c", Content::json(many)),
+        (
+            "?partition=0&partitioner=crc32c",
+            Content::of(NDJSON, lines),
+        ),
         ("", batch(&["21", "abc"])),
     ] {
         let problem = topic
@@ -71,6 +73,9 @@ async fn the_broker_chooses_as_java_does_and_refuses_a_key_in_another_partition(
         .unwrap()
         .expect(200);
     assert_eq!(keyless["offset"], 4, "the refused requests stored nothing");
+
+    let chosen = topic.post(2, "?partition=0", keyed("abc")).await.unwrap();
+    assert_eq!(chosen.expect(200)["partition"], 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -88,7 +88,11 @@ async fn pubsub(cluster: &Cluster, arguments: &[&str]) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_jobs_survive_a_kill_a_promotion_and_a_restore() {
     let (source, target) = clusters(one_broker).await;
-    create(&source, json!({"name": "jobs", "partitions": 1})).await;
+    create(
+        &source,
+        json!({"name": "jobs", "partitions": 1, "value_format": "legacy"}),
+    )
+    .await;
     publish_keys(&source, (0..KEYS).chain(0..KEYS)).await;
 
     // Nothing but the size of the queue has asked for its feature level so far.

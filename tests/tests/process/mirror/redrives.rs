@@ -163,7 +163,8 @@ async fn a_standby_of_the_last_release_gets_the_redriven_offsets() {
         program: Some(std::env::var("PUBSUB_RELEASED_PROGRAM").unwrap().into()),
         ..one_broker()
     };
-    let (source, target) = tokio::join!(Cluster::ready(one_broker()), Cluster::ready(released));
+    let source = Cluster::ready(one_broker().at_first_level());
+    let (source, target) = tokio::join!(source, Cluster::ready(released));
     redrive_before_a_duplicate(&source).await;
 
     promote_all(&source, &target).await;

@@ -1,4 +1,4 @@
-//! Schemas: those of a registry, and a topic's own.
+//! Schemas, those of a registry and a topic's own, and the other settings that describe records.
 
 use super::{await_copy, await_field, call, clusters, create, one_broker};
 use super::{promote, publish, records, request, signal, start_worker};
@@ -52,4 +52,25 @@ async fn a_standby_copies_older_invalid_records_and_then_enforces_the_schema() {
     let rejected = request(&target, operation, json!({"value": {}})).await;
     rejected.unwrap().expect_problem(422, "VALIDATION_FAILED");
     call(&target, operation, json!({"value": []})).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mirror_takes_the_partitioner_and_format_of_its_source() {
+    let (source, target) = clusters(one_broker).await;
+    for name in ["absent", "declared"] {
+        let topic = json!({"name": name, "partitioner": "crc32c", "value_format": "legacy"});
+        create(&source, topic).await;
+        publish(&source, name, 0..1).await;
+    }
+    let declared = json!({"name": "declared", "owner": {"uid": "operator"}});
+    create(&target, declared).await;
+
+    let _worker = start_worker(&source, &target, "*");
+    for name in ["absent", "declared"] {
+        await_copy(&source, &target, name, 0).await;
+        let topic = call(&target, &format!("GET /admin/topics/{name}"), json!(null)).await;
+        for unstated in ["partitioner", "value_format"] {
+            assert!(topic["config"][unstated].is_null(), "{topic}");
+        }
+    }
 }

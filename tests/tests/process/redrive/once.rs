@@ -117,7 +117,7 @@ async fn the_copies_of_a_key_stay_in_order_after_partitions_are_added() {
     assert_eq!(queue.redrive().await, (40, 0, 0));
 
     for key in &keys {
-        let partition = Partitioner::Crc32c.partition(key.as_bytes(), 5);
+        let partition = Partitioner::Murmur2.partition(key.as_bytes(), 5);
         let mut copies = queue.records(partition).await;
         copies.retain(|it| it["key"] == *key && it["headers"]["dead-letter-group"].is_string());
         assert_eq!(values(&copies), [1, 2], "{key}");

@@ -101,7 +101,7 @@ async fn values_are_printed_and_copied_exactly_in_every_format() {
         b"",
         b"\xff",
     ];
-    for format in ["auto", "json", "text", "bytes"] {
+    for format in ["auto", "json", "text", "bytes", "legacy"] {
         let topic = Topic::create(&cluster, json!({"value_format": format})).await;
         assert_eq!(topic.produce(&sent, None).await.0, 0);
         let read = "consume {} --from earliest --until-end --format";
@@ -123,6 +123,59 @@ async fn values_are_printed_and_copied_exactly_in_every_format() {
         copy.write("records", topic.run(&format!("{read} json")).await.stdout);
         copy.run("publish {} --records -f records").await;
         assert_eq!(copy.consume().await, topic.consume().await, "{format}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn text_is_published_without_quotes_and_without_guessing_its_encoding() {
+    let cluster = CLUSTER.get().await;
+    let topic = Topic::create(&cluster, json!({})).await;
+    let digits = b"1\x002\x003\x00";
+    topic.write("digits", digits);
+
+    topic.run("publish {} hello").await;
+    topic.run("publish {} -f digits").await;
+
+    let expected = [Some(b"hello".to_vec()), Some(digits.to_vec())];
+    assert_eq!(topic.consume().await, expected);
+    for line in ["publish {} --json -f digits", "topic create-all digits"] {
+        let said = errors(&topic.command(line).output().await.unwrap());
+        assert!(said.contains("without a byte-order mark"), "{line}: {said}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_json_null_is_copied_from_every_command_that_prints_records() {
+    let cluster = CLUSTER.get().await;
+    let topic = Topic::create(&cluster, json!({"compact": true})).await;
+    let record = json!({"key": "k", "value": null, "json_null": true});
+    topic.publish(record).await;
+
+    for line in [
+        "get {} k -o json",
+        "history {} k -o json",
+        "subscribe {}* --from earliest --max 1 -o json",
+    ] {
+        let copy = Topic::create(&cluster, json!({})).await;
+        copy.write("records", topic.run(line).await.stdout);
+        copy.run("publish {} --records -f records").await;
+        assert_eq!(copy.consume().await, [Some(b"null".to_vec())], "{line}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_gets_the_exact_bytes_in_every_format() {
+    let cluster = CLUSTER.get().await;
+    let sent: [&[u8]; 5] = [b" [1]\n", b"\"Smith\"", b"1.10", b"null", b"\xff"];
+    for format in ["auto", "json", "text", "bytes", "legacy"] {
+        let topic = Topic::create(&cluster, json!({"value_format": format})).await;
+        assert_eq!(topic.produce(&sent, None).await.0, 0);
+        topic.publish(json!({"value": null})).await;
+        topic.write("job", "/bin/cat; printf %s \"$PUBSUB_TOMBSTONE\"");
+
+        let work = "work {} --group {} --max 6 --exec /bin/sh job";
+        let expected = [&sent.concat()[..], b"true"].concat();
+        assert_eq!(topic.run(work).await.stdout, expected, "{format}");
     }
 }
 

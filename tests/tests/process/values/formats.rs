@@ -46,6 +46,10 @@ async fn a_reader_or_the_topic_chooses_the_format() {
         ("bytes", exact.collect()),
         (
             "auto",
+            json!([{"a": 1}, "a", "\"a\"", "12", avro, invalid, "a", array]),
+        ),
+        (
+            "legacy",
             json!([{"a": 1}, "a", "a", 12, avro, invalid, "a", array]),
         ),
     ] {
@@ -117,7 +121,7 @@ async fn streams_at_the_end_of_a_topic_each_get_their_own_format() {
     for (query, expected) in [
         ("", json!("12")),
         ("value_format=bytes", bytes(b"12")),
-        ("value_format=auto", json!(12)),
+        ("value_format=json", json!(12)),
     ] {
         let (url, name) = (cluster.url(OTHER), &topic.name);
         let url = format!("{url}/topics/{name}/stream?from=earliest&{query}");
@@ -157,7 +161,7 @@ async fn a_text_topic_stores_strings_without_quotes_also_as_dead_letters() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_json_null_differs_from_a_tombstone() {
     let cluster = CLUSTER.get().await;
-    let topic = Topic::create(&cluster, json!({})).await;
+    let topic = Topic::create(&cluster, json!({"value_format": "json"})).await;
     assert_eq!(topic.produce(&[b"null"], None).await.0, 0);
     topic.publish(json!({"value": null})).await;
     let json_null = json!({"value": null, "json_null": true});

@@ -2,7 +2,7 @@
 //! compaction.
 
 use super::*;
-use pubsub_core::wire::client::partition_of_key;
+use pubsub_core::wire::admin::Partitioner;
 use pubsub_tests::cluster::process::binary;
 use std::process::Output;
 
@@ -200,8 +200,9 @@ async fn a_filter_survives_the_recreation_of_its_topic() {
 async fn a_key_that_moves_to_another_partition_stays_with_one_worker_and_in_order() {
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, 1, "orders", "rf=3&partitions=2").await;
-    let moves =
-        |key: &String| [2, 3].map(|count| partition_of_key(key.as_bytes(), count)) == [1, 0];
+    let moves = |key: &String| {
+        [2, 3].map(|count| Partitioner::Murmur2.partition(key.as_bytes(), count)) == [1, 0]
+    };
     let key = (0..)
         .map(|number: u32| format!("k{number}"))
         .find(moves)

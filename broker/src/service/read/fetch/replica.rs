@@ -4,6 +4,7 @@ use super::nobody;
 use super::rotation::FILL_TIME_MAX;
 use crate::service::Service;
 use crate::service::error::{ServiceResult, internal, unreadable};
+use crate::service::read::formats::marks_all_scalars;
 use crate::service::read::page::Page;
 use crate::service::router::Operation;
 use crate::service::router::reply::WithBatches;
@@ -238,6 +239,11 @@ async fn read_page(
     if !fetch.exact && !fetch.marks {
         page.convert_values(usize::MAX, |it| (it.kind, it.unmarked_value().into()))
             .map_err(|error| internal("convert values", &error))?;
+    } else if !fetch.exact && !marks_all_scalars(service) {
+        page.convert_values(usize::MAX, |it| {
+            (it.kind, it.value_with_string_marks().into())
+        })
+        .map_err(|error| internal("convert values", &error))?;
     }
     read.map_err(|error| unreadable(&error))
 }

@@ -183,7 +183,8 @@ impl Manifest {
                 Some(KeyFormat::Bytes) => Some(formats::KeyFormat::Bytes),
             })
             .with_validation(match spec.validation {
-                None | Some(Validation::None) => None,
+                None => None,
+                Some(Validation::None) => Some(formats::Validation::Off),
                 Some(Validation::Report) => Some(formats::Validation::Report),
                 Some(Validation::Enforce) => Some(formats::Validation::Enforce),
             })

@@ -33,7 +33,7 @@ impl Run {
         let Topic {
             partitions,
             compact,
-            murmur2,
+            crc32c,
             allows_huge,
             segment_ms,
             validation,
@@ -47,7 +47,8 @@ impl Run {
                 && config["validation"].as_str().unwrap_or("off") == validation.name()
                 && config["schema"].is_null() == validation.is_default()
                 && config["retention_ms"].is_null()
-                && (config["partitioner"] == "murmur2") == *murmur2
+                && (config["partitioner"] == "murmur2") != *crc32c
+                && config["value_format"] == if validation.is_default() { "auto" } else { "json" }
                 // Do not compare `max_record_bytes` for a dead-letter topic, because brokers set
                 // that limit themselves to fit the dead letters.
 && (topic >= TOPICS || (config["max_record_bytes"] == HUGE_BYTES_MAX) == *allows_huge)
@@ -110,9 +111,9 @@ impl Run {
         if self.topics[topic].index_keys {
             self.alter(topic, json!({"index_keys": true})).await?;
         }
-        if murmur2 {
-            self.alter(topic, json!({"partitioner": "murmur2"})).await?;
-            self.topics[topic].murmur2 = true;
+        if !murmur2 {
+            self.alter(topic, json!({"partitioner": "crc32c"})).await?;
+            self.topics[topic].crc32c = true;
         }
         self.await_metadata(topic).await
     }

@@ -54,7 +54,7 @@ pub(super) enum Payload {
     /// escaped as a JSON string.
     ManyZeros,
     MaximumSize,
-    /// A JSON string of more than 4 MiB. Only a topic with a raised `max_record_bytes` accepts it.
+    /// A JSON array of more than 4 MiB. Only a topic with a raised `max_record_bytes` accepts it.
     Huge,
 }
 
@@ -118,7 +118,7 @@ impl Sample {
             Payload::ManyZeros => Some(vec![0; 750_000]),
             Payload::MaximumSize => Some(vec![b'x'; RECORD_BYTES_MAX]),
             Payload::Huge => {
-                Some(format!("\"{}\"", "x".repeat(ESCAPED_BYTES_MAX + 1)).into_bytes())
+                Some(format!("[\"{}\"]", "x".repeat(ESCAPED_BYTES_MAX + 1)).into_bytes())
             }
         };
         let headers = match self.2 {
@@ -177,6 +177,8 @@ pub(super) struct Expected {
     /// Whether compaction may remove this record.
     pub(super) removable: bool,
     pub(super) visibility: Visibility,
+    /// Whether its topic has had the format `json`, in which any value that parses is JSON.
+    pub(super) may_be_parsed: bool,
 }
 
 impl Expected {
@@ -189,6 +191,7 @@ impl Expected {
             sequence: 0,
             removable: false,
             visibility: Visibility::Visible,
+            may_be_parsed: false,
         }
     }
 
@@ -222,7 +225,7 @@ impl Expected {
             let parsed = str::from_utf8(bytes)
                 .ok()
                 .and_then(|text| text.parse::<Value>().ok())
-                .filter(|_| field == "value");
+                .filter(|json| field == "value" && (json.is_object() || json.is_array()));
             let text = str::from_utf8(bytes).ok().map(Value::from);
             match parsed.or(text.filter(|text| text.to_string().len() < ESCAPED_BYTES_MAX)) {
                 Some(value) => http[field] = value,
@@ -240,7 +243,7 @@ impl Expected {
         let bytes = |field: &str| match &http[field] {
             Value::Null => None,
             value if http[format!("{field}_encoding")] == "base64" => Some(decoded(value)),
-            Value::String(key) if field == "key" => Some(key.clone().into_bytes()),
+            Value::String(text) => Some(text.clone().into_bytes()),
             value => Some(value.to_string().into_bytes()),
         };
         let mut headers = Vec::new();
@@ -335,8 +338,10 @@ impl Expected {
                 }
                 value
             });
+            let parsed = || serde_json::from_slice::<Value>(self.kafka.value.as_ref()?).ok();
+            let may_be_parsed = field == "value" && self.may_be_parsed;
             ensure!(
-                found == expected,
+                found == expected || (may_be_parsed && parsed().as_ref() == Some(&found)),
                 "{field} is {:.400}, not {:.400}",
                 found.to_string(),
                 expected.to_string()

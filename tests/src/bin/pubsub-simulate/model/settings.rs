@@ -81,7 +81,7 @@ impl Run {
     /// checks that the broker rejects the record.
     ///
     /// Over HTTP, also checks that a topic with the `murmur2` partitioner rejects a keyed record
-    /// that is sent to the wrong partition.
+    /// that another partitioner has sent to the wrong partition.
     pub(super) async fn is_refused(
         &mut self,
         topic: usize,
@@ -93,10 +93,11 @@ impl Run {
         let record = &batch[0];
         let is_too_large = record.is_huge() && !model.allows_huge;
         let other = (partition + 1) % model.partitions.len();
-        let is_misplaced = model.murmur2 && record.kafka.key.is_some() && other != partition;
+        let is_misplaced = !model.crc32c && record.kafka.key.is_some() && other != partition;
         match protocol {
             Protocol::Http if is_too_large || is_misplaced => {
-                let operation = format!("POST /topics/{}/publish?partition={other}", model.name);
+                let query = format!("partition={other}&partitioner=crc32c");
+                let operation = format!("POST /topics/{}/publish?{query}", model.name);
                 let response = self.caller.send(self.via, &operation, &record.http).await?;
                 ensure!(
                     response.status == if is_too_large { 413 } else { 422 },

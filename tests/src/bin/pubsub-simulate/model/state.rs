@@ -23,7 +23,8 @@ pub(super) struct Topic {
     pub(super) expires_tombstones: bool,
     /// Whether tombstones expire, and the topic's promotion has warned that it may have missed some.
     pub(super) may_lack_tombstones: bool,
-    pub(super) murmur2: bool,
+    /// Whether the topic has the partitioner of older releases instead of `murmur2`.
+    pub(super) crc32c: bool,
     /// Whether partitions were added since the topic was created or restored.
     pub(super) grown: bool,
     /// Whether the topic's `max_record_bytes` is raised above the default.
@@ -172,7 +173,7 @@ impl Topic {
     pub(super) fn partition_for(&self, record: &Expected, pick: usize) -> usize {
         let hash = match record.kafka.key.as_deref() {
             None => pick,
-            Some(key) if !self.murmur2 => key.len(),
+            Some(key) if self.crc32c => key.len(),
             // The precomputed murmur2 hashes of three keys, with the sign bit cleared.
             Some(b"") => 275_646_681,
             Some(b"key") => 1_067_546_281,
@@ -190,10 +191,10 @@ impl Topic {
         origin: usize,
         partitions: usize,
     ) -> usize {
-        let partitioner = if self.murmur2 {
-            Partitioner::Murmur2
-        } else {
+        let partitioner = if self.crc32c {
             Partitioner::Crc32c
+        } else {
+            Partitioner::Murmur2
         };
         let Some(key) = record.kafka.key.as_deref().filter(|_| self.grown) else {
             return origin % partitions;

@@ -1,5 +1,5 @@
-//! Value formats and validation. A topic that validates has the format `json`, which returns every
-//! sample as `auto` does, and a schema that accepts only objects.
+//! Value formats and validation. A topic has the format `auto`, except while it validates. It then
+//! has the format `json`, and a schema that accepts only objects.
 
 use super::caller::until;
 use super::operation::{Action, Protocol};
@@ -43,11 +43,12 @@ impl Run {
     /// Stores an invalid record, and then lets the topic reject such records. A repeat of the
     /// request must still be acknowledged.
     pub(super) async fn enforce(&mut self, topic: usize, protocol: Protocol) -> Result<()> {
-        let sample = Sample(Key::Text, Payload::Text, Headers::None);
+        let sample = Sample(Key::Text, Payload::Binary, Headers::None);
         let batch = vec![self.sample(sample).over(protocol)];
         let partition = self.topics[topic].partition_for(&batch[0], 0);
         let producer = Some(rand::random_range(1..i64::MAX));
 
+        self.set_validation(topic, Validation::Report).await?;
         let stored = self.send_batch(topic, protocol, partition, &batch, producer);
         let offset = stored.await?.accepted()?;
         self.append_batch(topic, (partition, offset), batch.clone())?;
@@ -60,19 +61,26 @@ impl Run {
         Ok(())
     }
 
-    /// Lets the topics that reject invalid records only report them.
+    /// Lets the topics that reject invalid records accept any again.
     pub(super) async fn relax_validation(&mut self) -> Result<()> {
         for topic in 0..TOPICS {
             if self.topics[topic].validation == Validation::Enforce {
-                self.set_validation(topic, Validation::Report).await?;
+                self.set_validation(topic, Validation::Off).await?;
             }
         }
         Ok(())
     }
 
     async fn set_validation(&mut self, topic: usize, validation: Validation) -> Result<()> {
-        let schema = json!({"type": "object"});
-        let settings = json!({"value_format": "json", "schema": schema, "validation": validation});
+        let logs = self.topics[topic].partitions.iter_mut();
+        for record in logs.flat_map(|log| &mut log.records) {
+            record.may_be_parsed = true;
+        }
+
+        let settings = match validation {
+            Validation::Off => json!({"value_format": "auto", "schema": null, "validation": "off"}),
+            _ => json!({"schema": {"type": "object"}, "validation": validation}),
+        };
         self.alter(topic, settings).await?;
         self.topics[topic].validation = validation;
         self.await_metadata(topic).await

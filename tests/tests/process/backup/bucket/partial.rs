@@ -134,7 +134,7 @@ async fn a_tenant_is_not_created_before_its_damaged_topic_is_restored() {
 async fn a_backup_without_a_partition_is_incomplete_and_displaces_no_complete_one() {
     let world = World::start().await;
     world
-        .create(json!({"name": "orders", "partitions": 2}))
+        .create(json!({"name": "orders", "partitions": 2, "value_format": "legacy"}))
         .await;
     world.publish("orders", 2, "a").await;
     let (complete, _) = world.back_up().await;
