@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Tests the SQS API with real SDKs, against real brokers with authentication on.
 #
-#   sqs.sh [tests PATTERN]        boto3 beside moto, other protocols on the same queue, backups and promotions
+#   sqs.sh [tests PATTERN]        boto3 beside moto, other protocols on the same queue, backups and promotions,
+#                                 and awkward values through every writer and reader
 #   sqs.sh applications [PATTERN] Celery, sqs-consumer, the Go SDK and Spring Cloud AWS, through a broker kill
 #
 # A pattern is that of `pytest -k`.
@@ -49,7 +50,7 @@ fi
 PUBSUB_PROGRAM=$(realpath "$PUBSUB_PROGRAM")
 SQS_BUILT=$(mktemp -d)
 trap 'rm -rf "$SQS_BUILT"' EXIT
-export PUBSUB_PROGRAM SQS_BUILT PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=$sources:$root/clients/python/tests
+export PUBSUB_PROGRAM SQS_BUILT PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=$sources:$root/clients/python/src:$root/clients/python/tests
 pytest=("$(installed sqs_python "$sources/requirements.txt")/bin/python" -u -m pytest --tb=short -p no:cacheprovider -k "${2:-}")
 
 cd "$sources"
