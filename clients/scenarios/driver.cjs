@@ -6,7 +6,7 @@ const { setTimeout: sleep } = require('node:timers/promises');
 const { Client, OutcomeUnknown } = require('pubsub-client');
 
 const [mode, brokers, topic, group] = process.argv.slice(2);
-const { DEADLINE_MS = 30_000, GRACE_MS, PRIORITY } = process.env;
+const { DEADLINE_MS = 30_000, DELAY_MS = 0, GRACE_MS, KEY, PRIORITY, READER, WAY } = process.env;
 const DURATIONS_MS = { slow: 1_000, hang: 3_600_000 };
 const client = new Client(brokers);
 
@@ -20,6 +20,44 @@ async function publish() {
       console.error(error.message);
       console.log(error instanceof OutcomeUnknown ? 'unknown' : 'failed');
     }
+  }
+}
+
+async function publishKeyed() {
+  for await (const line of createInterface(process.stdin)) {
+    const { partition, offset, id = '', duplicate } = await client.producer(topic).publish(line, { idempotencyKey: KEY, delayMs: Number(DELAY_MS) });
+    if (offset !== undefined) console.log(`${partition}:${offset}`);
+    console.log(`${id}\n${duplicate ? 'duplicate' : 'stored'}`);
+  }
+}
+
+async function stream() {
+  for await (const { value } of client.stream(topic, { group })) console.log(value);
+}
+
+/** @param {any} reader */
+async function* recordsOf(reader) {
+  while (READER === 'poll') yield* await reader.poll();
+  yield* reader;
+}
+
+async function leave() {
+  const reader = READER === 'stream' ? client.stream(topic, { group }) : client.consumer(topic, { group });
+  const records = recordsOf(reader);
+  try {
+    for await (const { value } of records) {
+      console.log(value);
+      if (value !== 'stop') continue;
+      if (WAY === 'error' || WAY === 'caught') throw new Error('boom');
+      if (WAY === 'return') return;
+      if (WAY === 'break') break;
+      if (WAY === 'generator') await records.return();
+      else await sleep(DURATIONS_MS.hang, null, WAY === 'cancel' ? { signal: AbortSignal.timeout(1) } : {});
+    }
+  } catch (error) {
+    if (WAY === 'error') throw error;
+  } finally {
+    await reader.close();
   }
 }
 
@@ -48,4 +86,7 @@ async function handle({ value, attempt }) {
 const grace = GRACE_MS ? { gracePeriodMs: Number(GRACE_MS) } : {};
 if (mode === 'work') client.work(topic, group, handle, { ...grace, priority: Boolean(PRIORITY) });
 else if (mode === 'consume') consume();
+else if (mode === 'leave') leave();
+else if (mode === 'stream') stream();
+else if (mode === 'publish-keyed') publishKeyed();
 else publish();

@@ -4,6 +4,11 @@ Every client has a driver with the same modes, `MODE BROKERS TOPIC [GROUP]`; for
 
 - `publish`, `publish-once` (not idempotent): publishes each input line and prints `stored`, `unknown` or `failed`. `DEADLINE_MS` is
   the retry deadline.
+- `publish-keyed`: publishes one input line with the idempotency key `KEY`, and the delay `DELAY_MS` if that is set. It prints the
+  record's `PARTITION:OFFSET` and its id, as far as it has them, and then `stored` or `duplicate`.
+- `leave`: prints each value, and at the value `stop` leaves its loop in the way `WAY` (see `WAYS`). `READER` is `poll`, `iterate` or
+  `stream`. For a way that is a signal, it waits there for the signal.
+- `stream`: prints each value of a stream.
 - `consume`: prints each value, and exits with an error at the value `fail`. If `TOPIC` has a `*`, it prints `TOPIC<tab>VALUE`.
 - `work`: prints `start VALUE ATTEMPT`, then `done VALUE`. `fail` raises an ordinary error and `panic` the worst that the language has,
   both with the text `boom`. `slow` takes a second and `hang` never ends. `GRACE_MS` is the grace period.
@@ -25,6 +30,11 @@ import httpx
 from cluster import Cluster, eventually, program
 
 CLIENTS = ("rust", "cli", "python-sync", "python-async", "javascript")
+#: The clients that have streams, and that commit by themselves.
+STREAMING = ("python-sync", "python-async", "javascript")
+#: The ways of leaving a loop: an error that is not caught or is, `break`, `return`, closing the generator that holds the loop, and
+#: cancelling its task. The others are signals.
+WAYS = ("error", "caught", "break", "return", "generator", "cancel", "SIGINT", "SIGTERM", "SIGKILL")
 HERE = Path(__file__).resolve().parent
 HTTP = httpx.Client(trust_env=False, timeout=30)
 TIMEOUT = 60
@@ -44,7 +54,7 @@ _CLI_READER = 'exec "$@" > >(while read -r value; do [ "$value" = fail ] && exit
 _CLI_OUTCOMES = {0: "stored", 3: "failed", 5: "unknown"}
 
 
-def _command(client: str, mode: str, brokers: str, topic: str, group: str, settings: dict[str, int]) -> list[str]:
+def _command(client: str, mode: str, brokers: str, topic: str, group: str, settings: dict[str, Any]) -> list[str]:
     arguments = [mode, brokers, topic, *([] if mode.startswith("publish") else [group])]
     if client == "rust":
         return [os.environ.get("PUBSUB_RUST_DRIVER") or str(Path(program()).with_name("pubsub-scenario-driver")), *arguments]
@@ -59,6 +69,9 @@ def _command(client: str, mode: str, brokers: str, topic: str, group: str, setti
         grace = ["--grace-period", f"{settings['GRACE_MS'] // 1000}s"] if "GRACE_MS" in settings else []
         priority = ["--priority"] if "PRIORITY" in settings else []
         return [cli, "work", *target, "--group", group, *grace, *priority, "--exec", "sh", "-c", _CLI_HANDLER]
+    if mode == "publish-keyed":
+        delay = ["--delay", f"{settings['DELAY_MS'] // 1000}s"] if "DELAY_MS" in settings else []
+        return [cli, "publish", *target, "--idempotency-key", settings["KEY"], *delay]
     once = ["--at-most-once"] if mode == "publish-once" else []
     return [cli, "publish", *target, *once, "--retry-for", str(settings.get("DEADLINE_MS", 30_000) // 1000)]
 
@@ -66,7 +79,7 @@ def _command(client: str, mode: str, brokers: str, topic: str, group: str, setti
 class Program:
     """A running driver."""
 
-    def __init__(self, command: list[str], settings: dict[str, int], is_cli: bool) -> None:
+    def __init__(self, command: list[str], settings: dict[str, Any], is_cli: bool) -> None:
         self._is_cli = is_cli
         self._directory = tempfile.TemporaryDirectory(prefix="pubsub-scenario-")
         self._output, self._errors = Path(self._directory.name, "output"), Path(self._directory.name, "errors")
@@ -161,6 +174,14 @@ class Topic:
         """Wait until it holds exactly these values."""
         eventually(f"the topic holds {values}", lambda: [record["value"] for record in self.records()] == list(values) or None)
 
+    def delayed(self) -> list[Any]:
+        """Return its records that are not due yet."""
+        return list(self._request("GET", f"/topics/{self.name}/delayed")["records"])
+
+    def cancel(self, delayed_id: str) -> int:
+        """Cancel delayed records, and return their number."""
+        return int(self._request("DELETE", f"/topics/{self.name}/delayed/{delayed_id}")["cancelled"])
+
     def group(self, name: str) -> Any:
         """Describe a group; the result has a `code` if there is none."""
         return self._request("GET", f"/groups/{name}")
@@ -198,12 +219,19 @@ class Actor:
         self.foreign = Topic(other or cluster, client)
         self._programs: list[Program] = []
 
-    def start(self, mode: str, address: str | None = None, selector: str | None = None, **settings: int) -> Program:
-        """Start the client with a single address, by default that of the first broker."""
-        group = self.topic.workers if mode == "work" else self.topic.readers
+    def start(self, mode: str, address: str | None = None, selector: str | None = None, **settings: int | str) -> Program:
+        """Start the client with a single address, by default that of the first broker. `GROUP` replaces the topic's usual group."""
+        group = str(settings.get("GROUP", self.topic.workers if mode == "work" else self.topic.readers))
         command = _command(self.client, mode, address or self.cluster.url(1), selector or self.topic.name, group, settings)
         self._programs.append(Program(command, settings, self.client == "cli"))
         return self._programs[-1]
+
+    def publish_keyed(self, value: str, key: str, **settings: int) -> str:
+        """Publish a value with an idempotency key; return all that the client wrote."""
+        publisher = self.start("publish-keyed", None, None, KEY=key, **settings)
+        publisher.send(value)
+        assert publisher.outcome() in ("stored", "duplicate")
+        return "\n".join([*publisher.lines, publisher.errors])
 
     def subtopic(self, suffix: str) -> Topic:
         """Return a further topic, which the pattern `CLIENT.*` matches."""

@@ -6,13 +6,14 @@ reached that point.
 
 from __future__ import annotations
 
+import signal
 import time
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from cluster import Cluster, eventually
 from proxy import Proxy
-from stage import TIMEOUT, Actor, Program
+from stage import CLIENTS, STREAMING, TIMEOUT, WAYS, Actor, Program
 
 Faults = Iterator[Callable[[Cluster], None]]
 #: Longer than the retry deadline of a request, 30 s.
@@ -126,6 +127,63 @@ def failing_consumer(actor: Actor) -> Faults:
     yield from ()
 
 
+def leaving_by(way: str) -> Scenario:
+    """Return the scenario in which each kind of loop is left at the fourth of 100 records."""
+
+    def play(actor: Actor) -> Faults:
+        topic = actor.topic.create("0", "1", "2", "stop", *map(str, range(4, 100)))
+        for reader in ("poll", "iterate", "stream") if actor.client in STREAMING else ("poll",):
+            group = f"{topic.readers}-{reader}"
+            consumer = actor.start("leave", GROUP=group, READER=reader, WAY=way)
+            consumer.prints("stop")
+            if way.startswith("SIG"):
+                consumer.process.send_signal(signal.Signals[way])
+            status = consumer.process.wait(TIMEOUT)
+            assert status == 0 or way == "error" or way.startswith("SIG"), reader
+
+            finished = 0 if reader == "poll" else 3
+            if way == "SIGKILL":
+                assert topic.finished(group) <= finished, reader
+            else:
+                assert (topic.finished(group), topic.group(group).get("members") or []) == (finished, []), reader
+        yield from ()
+
+    play.__name__ = f"leaving_by_{way.lower()}"
+    # The CLI has no loop of its caller to leave: `failing_consumer` and `sigterm` cover how it ends.
+    return Scenario(play, clients=("rust", *STREAMING))
+
+
+def stream_failover(actor: Actor) -> Faults:
+    topic = actor.topic.create("first", "second")
+    stream = actor.start("stream")
+    topic.is_finished(topic.readers, 2)
+    yield kill_first_broker
+    actor.start("publish", actor.cluster.url(3)).send("third")
+    topic.is_finished(topic.readers, 3)
+    assert stream.lines == ["first", "second", "third"]
+
+
+def idempotency_key(actor: Actor) -> Faults:
+    topic = actor.topic.create()
+    reports = [actor.publish_keyed(value, key) for value, key in (("paid", "one"), ("paid", "one"), ("paid", "two"))]
+    assert ["duplicate" in report for report in reports] == [False, True, False]
+    topic.holds("paid", "paid")
+    yield from ()
+
+
+def delayed_record(actor: Actor) -> Faults:
+    topic = actor.topic.create("unrelated")
+    first, repeat = (actor.publish_keyed("later", "one", DELAY_MS=3_600_000) for _ in range(2))
+    [pending] = topic.delayed()
+    assert pending["id"] in first and pending["id"] in repeat
+    assert "0:0" not in first.split(), "that is the position of another record"
+
+    actor.publish_keyed("soon", "two", DELAY_MS=1_000)
+    topic.holds("unrelated", "soon")
+    assert topic.cancel(pending["id"]) == 1
+    yield from ()
+
+
 def ambiguous_outcome(actor: Actor) -> Faults:
     topic = actor.topic.create()
     proxy = Proxy(actor.cluster.url(1))
@@ -197,6 +255,7 @@ class Scenario(NamedTuple):
     brokers: int = 1
     #: Whether the cluster advertises the address of another one.
     tunnelled: bool = False
+    clients: tuple[str, ...] = CLIENTS
 
 
 TABLE = {
@@ -211,6 +270,10 @@ TABLE = {
         Scenario(recreated_cluster),
         Scenario(failing_handler),
         Scenario(failing_consumer),
+        *map(leaving_by, WAYS),
+        Scenario(stream_failover, brokers=3, clients=STREAMING),
+        Scenario(idempotency_key),
+        Scenario(delayed_record),
         Scenario(ambiguous_outcome),
         Scenario(sigterm),
         # Runs with brokers or a CLI of 0.3.0 leave out the names that contain `selector`.

@@ -9,7 +9,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 from cluster import Cluster
-from stage import CLIENTS, Actor
+from stage import Actor
 from table import TABLE, Scenario
 
 
@@ -52,8 +52,7 @@ def plays(request: pytest.FixtureRequest) -> Iterator[dict[str, Future[dict[str,
     pool.shutdown(cancel_futures=True)
 
 
-@pytest.mark.parametrize("client", CLIENTS)
-@pytest.mark.parametrize("scenario", TABLE)
+@pytest.mark.parametrize(("scenario", "client"), [(name, client) for name, scenario in TABLE.items() for client in scenario.clients])
 def test_scenario(plays: dict[str, Future[dict[str, str]]], scenario: str, client: str) -> None:
     failure = plays[scenario].result().get(client)
     if failure:

@@ -1,8 +1,7 @@
 //! The Rust client as a small program, for the scenarios that all clients share.
 //!
-//! Usage: `pubsub-scenario-driver publish|publish-once|consume|work BROKERS TOPIC
-//! [GROUP]`. `DEADLINE_MS` sets the retry deadline, and `GRACE_MS` the grace period of a worker.
-//! With `PRIORITY`, a worker takes from the items of a selector in their order.
+//! Usage: `pubsub-scenario-driver MODE BROKERS TOPIC [GROUP]`. `clients/scenarios/stage.py`
+//! describes the modes and their environment variables.
 
 #![allow(clippy::print_stdout, reason = "the scenarios read its output")]
 
@@ -19,12 +18,13 @@ use pubsub_client::work::{Failed, TakenRecord, WorkConfig};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Notify;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [mode, brokers, topic, rest @ ..] = arguments.as_slice() else {
-        bail!("usage: publish|publish-once|consume|work BROKERS TOPIC [GROUP]");
+        bail!("usage: MODE BROKERS TOPIC [GROUP]");
     };
     let mut config = TransportConfig::default();
     config.retry.deadline = duration("DEADLINE_MS")?.unwrap_or(config.retry.deadline);
@@ -35,6 +35,8 @@ async fn main() -> anyhow::Result<()> {
     match (mode.as_str(), rest) {
         ("publish", _) => publish(&client, topic, true).await,
         ("publish-once", _) => publish(&client, topic, false).await,
+        ("publish-keyed", _) => publish_keyed(&client, topic).await,
+        ("leave", [group]) => leave(&client, topic, group).await,
         ("consume", [group]) if topic.contains('*') => consume_topics(&client, topic, group).await,
         ("consume", [group]) => consume(&client, topic, group).await,
         ("work", [group]) => work(&client, topic, group).await,
@@ -81,6 +83,78 @@ async fn publish(client: &Client, topic: &str, idempotent: bool) -> anyhow::Resu
         }
     }
     Ok(())
+}
+
+async fn publish_keyed(client: &Client, topic: &str) -> anyhow::Result<()> {
+    let key = std::env::var("KEY").context("read KEY")?.parse()?;
+    let config = ProducerConfig {
+        delay: duration("DELAY_MS")?,
+        ..ProducerConfig::default()
+    };
+    let mut lines = BufReader::new(tokio::io::stdin()).lines();
+    let line = lines.next_line().await?.context("read a value")?;
+
+    let producer = client.producer_with(topic, config);
+    let published = producer
+        .publish_once(&key, &[NewRecord::text(&line)])
+        .await?;
+    for delivery in &published.deliveries {
+        println!("{}:{}", delivery.placed.partition, delivery.placed.offset);
+    }
+    println!("{}", published.delay_id.unwrap_or_default());
+    println!(
+        "{}",
+        if published.duplicate {
+            "duplicate"
+        } else {
+            "stored"
+        }
+    );
+    Ok(())
+}
+
+/// A Rust consumer has no generator or task of its own, so those ways drop the future of its loop.
+async fn leave(client: &Client, topic: &str, group: &str) -> anyhow::Result<()> {
+    let way = std::env::var("WAY").context("read WAY")?;
+    let mut terminated = signal(SignalKind::terminate())?;
+    let mut interrupted = signal(SignalKind::interrupt())?;
+    let mut consumer = client
+        .consumer(ConsumerConfig::worker(topic, group))
+        .await?;
+
+    let cancelled = Notify::new();
+    let outcome = tokio::select! {
+        outcome = print_until_stop(&mut consumer, &way, &cancelled) => outcome,
+        () = cancelled.notified() => Ok(()),
+        _ = terminated.recv() => Ok(()),
+        _ = interrupted.recv() => Ok(()),
+    };
+    consumer.leave().await?;
+    if way == "caught" { Ok(()) } else { outcome }
+}
+
+async fn print_until_stop(
+    consumer: &mut Consumer,
+    way: &str,
+    cancelled: &Notify,
+) -> anyhow::Result<()> {
+    loop {
+        for record in &consumer.poll().await?.records {
+            let value = text(record)?;
+            println!("{value}");
+            if value != "stop" {
+                continue;
+            }
+            match way {
+                "error" | "caught" => bail!("boom"),
+                "break" | "return" => return Ok(()),
+                "generator" | "cancel" => cancelled.notify_one(),
+                _ => {}
+            }
+            std::future::pending::<()>().await;
+        }
+        consumer.commit().await?;
+    }
 }
 
 async fn consume(client: &Client, topic: &str, group: &str) -> anyhow::Result<()> {
