@@ -321,6 +321,7 @@ mod tests {
             leader: isr.first().copied(),
             leader_epoch: LeaderEpoch(1),
             former_min_isr: None,
+            losses: Default::default(),
             placement: Default::default(),
             part_epoch: PartEpoch(1),
         }

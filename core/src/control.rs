@@ -25,6 +25,7 @@ mod handover;
 pub mod image;
 pub mod kafka_settings;
 pub mod leave;
+mod losses;
 mod machine;
 mod mirroring;
 mod moves;

@@ -458,6 +458,9 @@ pub struct GroupDescription {
     /// The stored selectors with their default settings, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub selectors: Vec<(Selector, SettingsChange)>,
+    /// The offsets have followed the [losses](crate::loss) up to this version of the image.
+    #[serde(default)]
+    pub followed_loss: u64,
 }
 
 /// One member of a group.
@@ -496,6 +499,12 @@ pub enum GroupError {
     /// A retried commit arrived after a higher offset had been committed.
     #[error("a later offset has already been committed")]
     Overtaken,
+    /// The commit may be from before the log lost its end. Only clusters with `Feature::Release0_6`
+    /// return this.
+    #[error(
+        "the partition has lost records, and other records now have their offsets, so nothing was committed"
+    )]
+    Truncated,
     /// No such group.
     #[error("the group does not exist")]
     NotFound,

@@ -49,6 +49,8 @@ pub enum Invariant {
     /// Every partition of a group's topics is assigned to a live member, which owns the partition
     /// or is due to take it over.
     G3,
+    /// After a log has lost its end, no stored position or late report skips a later record.
+    G4,
     /// A job whose acknowledgement was confirmed to the worker is not redelivered.
     W1,
     /// Records with the same key are delivered one at a time, in order.

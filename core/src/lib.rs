@@ -23,6 +23,7 @@ pub mod isolation;
 pub mod kafka;
 pub mod locality;
 pub mod lookup;
+pub mod loss;
 pub mod memory;
 pub mod mirror;
 pub mod partition;

@@ -2,6 +2,7 @@
 
 use crate::group::GroupDescription;
 use crate::ids::{GroupId, Offset, TopicId, TopicPartition};
+use crate::loss::Losses;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The committed offsets that groups' coordinators have confirmed.
@@ -10,7 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// transactions are not included. Topics are identified by id, so the offsets of a deleted topic
 /// never count for a new topic of the same name.
 #[derive(Debug, Default)]
-pub struct ConfirmedOffsets(BTreeMap<GroupId, BTreeMap<(TopicId, u32), i64>>);
+pub struct ConfirmedOffsets {
+    offsets: BTreeMap<GroupId, BTreeMap<(TopicId, u32), i64>>,
+    /// See [`GroupDescription::followed_loss`].
+    followed_losses: BTreeMap<GroupId, u64>,
+}
 
 impl ConfirmedOffsets {
     /// Records a coordinator's response about a group.
@@ -19,7 +24,16 @@ impl ConfirmedOffsets {
             .committed
             .iter()
             .map(|(topic, partition, offset)| ((*topic, *partition), *offset));
-        self.0.insert(group, offsets.collect());
+        self.offsets.insert(group.clone(), offsets.collect());
+        self.followed_losses
+            .insert(group, description.followed_loss);
+    }
+
+    /// Returns whether the offsets of all `groups` have followed a partition's `losses`. Until then
+    /// they may cover records that no group has seen (G4).
+    pub fn have_followed(&self, groups: &BTreeSet<GroupId>, losses: &Losses) -> bool {
+        let has_followed = |group| self.followed_losses.get(group) >= Some(&losses.version());
+        !losses.is_suspected() && groups.iter().all(has_followed)
     }
 
     /// Returns the offset below which all `groups` have finished a partition's records, and which
@@ -47,7 +61,7 @@ impl ConfirmedOffsets {
 
     /// Returns a warning if `group` prevents all deletion in some of a topic's `partitions`.
     pub fn warning(&self, group: &GroupId, topic: TopicId, partitions: u32) -> Option<String> {
-        if !self.0.contains_key(group) {
+        if !self.offsets.contains_key(group) {
             return Some(format!(
                 "retention group {group} does not exist, or its coordinator did not respond: check \
                  the name. No record counts as finished until that group has consumed it"
@@ -66,7 +80,7 @@ impl ConfirmedOffsets {
     }
 
     fn committed(&self, group: &GroupId, topic: TopicId, partition: u32) -> Option<i64> {
-        self.0.get(group)?.get(&(topic, partition)).copied()
+        self.offsets.get(group)?.get(&(topic, partition)).copied()
     }
 }
 
@@ -77,6 +91,32 @@ mod tests {
 
     const TOPIC: TopicId = TopicId(uuid::Uuid::from_u128(1));
     const DELETED_TOPIC: TopicId = TopicId(uuid::Uuid::from_u128(2));
+
+    #[test]
+    fn offsets_count_only_once_their_coordinator_has_followed_a_loss() {
+        let group = GroupId::try_from("g").unwrap();
+        let have_followed = |followed_loss, losses: &Losses| {
+            let mut confirmed = ConfirmedOffsets::default();
+            let description = GroupDescription {
+                followed_loss,
+                ..GroupDescription::default()
+            };
+            confirmed.insert(group.clone(), &description);
+            confirmed.have_followed(&[group.clone()].into(), losses)
+        };
+
+        let mut losses = Losses::default();
+        assert!(have_followed(0, &losses));
+        losses.suspect();
+        assert!(!have_followed(0, &losses));
+        losses.record(crate::loss::Loss {
+            end: 5,
+            epoch: crate::ids::LeaderEpoch(3),
+            version: 20,
+        });
+        assert!(!have_followed(19, &losses));
+        assert!(have_followed(20, &losses));
+    }
 
     #[test]
     fn only_what_every_group_is_known_to_have_finished_is_deletable() {
@@ -92,7 +132,10 @@ mod tests {
         let offsets = offsets.map(|(name, topic, partition, offset)| {
             (id(name), BTreeMap::from([((topic, partition), offset)]))
         });
-        let confirmed = ConfirmedOffsets(BTreeMap::from(offsets));
+        let confirmed = ConfirmedOffsets {
+            offsets: BTreeMap::from(offsets),
+            ..ConfirmedOffsets::default()
+        };
 
         let partition = TopicPartition {
             topic: TOPIC,

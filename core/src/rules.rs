@@ -237,6 +237,8 @@ pub enum Weakening {
     /// An unfit controller that cannot commit keeps sending heartbeats
     /// (`controller_loses_large_packets`).
     StuckControllerStays,
+    /// Offsets and queues stay where they are when a log loses its end.
+    LossesNotFollowed,
 }
 
 /// The rules in effect, which are all rules unless a test has disabled some. Without the feature

@@ -408,6 +408,33 @@ pub struct Subscribed {
     /// All brokers of the cluster, for failover.
     #[serde(default)]
     pub brokers: Vec<BrokerAddress>,
+    /// Where the topic's partitions have lost their ends, as in an unclean election. A consumer that keeps its own positions moves them back when a new one appears.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub truncations: Vec<Truncation>,
+}
+
+/// A loss of a partition's newest records, whose offsets other records then get.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct Truncation {
+    /// The partition.
+    pub partition: u32,
+    /// The first offset that was lost.
+    pub offset: Offset,
+    /// Higher for each later truncation, in any partition.
+    pub version: u64,
+}
+
+impl Truncation {
+    /// Creates a truncation.
+    pub fn new(partition: u32, offset: Offset, version: u64) -> Self {
+        Self {
+            partition,
+            offset,
+            version,
+        }
+    }
 }
 
 /// One partition of [`Subscribed`].

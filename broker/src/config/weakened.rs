@@ -85,6 +85,7 @@ const SUPPORTED: &[Weakening] = &[
     Weakening::OldCopiesElect,
     Weakening::OldCopiesKeepController,
     Weakening::StuckControllerStays,
+    Weakening::LossesNotFollowed,
 ];
 
 pub(super) fn from_environment() -> anyhow::Result<Rules> {

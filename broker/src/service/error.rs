@@ -366,6 +366,10 @@ pub(crate) fn group(error: &GroupError) -> ServiceError {
             refused.0.taken_over = Some(true);
             refused
         }
+        GroupError::Truncated => ServiceError::new(
+            ProblemCode::MemberFenced,
+            format!("{text}; subscribe again, or poll without from_offset"),
+        ),
         GroupError::Overtaken => {
             let detail = format!(
                 "{text}, so your commit did not replace the committed offset; if you meant to move the \

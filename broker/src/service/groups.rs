@@ -15,7 +15,7 @@ use crate::service::queue::dead_letters::work_status;
 use crate::service::read::offsets::end_of;
 use crate::service::read::reader::{Identity, Joining, ReaderSession, Rewind, instance, reader};
 use crate::service::topics::Topic;
-use pubsub_core::control::image::Image;
+use pubsub_core::control::image::{Image, TopicEntry};
 use pubsub_core::group::{GroupError, Held, Joined, Reader, requests};
 use pubsub_core::ids::{GroupId, Offset, TopicId, TopicPartition};
 use pubsub_core::partition::Role;
@@ -24,7 +24,7 @@ use pubsub_core::wire::admin::{
 };
 use pubsub_core::wire::client::{
     BrokerAddress, CommitRequest, Committed, SubscribeRequest, Subscribed, SubscribedPartition,
-    UnsubscribeRequest, Unsubscribed,
+    Truncation, UnsubscribeRequest, Unsubscribed,
 };
 use pubsub_core::wire::error::ProblemCode;
 use std::time::Duration;
@@ -107,7 +107,17 @@ pub(crate) async fn subscribe(
         member_epoch,
         session_timeout_ms,
         brokers,
+        truncations: truncations(leaders),
     })
+}
+
+fn truncations(topic: &TopicEntry) -> Vec<Truncation> {
+    let mut all = Vec::new();
+    for (partition, entry) in (0..).zip(&topic.partitions) {
+        let losses = entry.losses.since(0);
+        all.extend(losses.map(|loss| Truncation::new(partition, loss.end, loss.version)));
+    }
+    all
 }
 
 /// Removes a member from its group.

@@ -37,6 +37,7 @@ pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::
         tallies: Tallies::new(),
         recount_at: Instant::now() + RECOUNT_INTERVAL,
         last_read: None,
+        last_loss: 0,
     };
     let rounds = async {
         loop {
@@ -54,6 +55,8 @@ struct Counter {
     recount_at: Instant,
     /// The next round begins after this partition, so that a slow one starves no other.
     last_read: Option<TopicPartition>,
+    /// The tallies have followed the losses up to this version of the image.
+    last_loss: u64,
 }
 
 impl Counter {
@@ -67,6 +70,7 @@ impl Counter {
         let topics = wanted.into_iter().filter_map(|id| Topic::of(&image, id));
         let topics: Vec<Topic> = topics.collect();
         self.follow(&topics);
+        self.last_loss = image.last_loss;
 
         let partitions = topics.iter().flat_map(partitions_of).collect();
         let ends = broker.inner.ends.of(partitions).await;
@@ -95,7 +99,9 @@ impl Counter {
         let mut before = std::mem::take(&mut self.tallies);
         for topic in topics {
             let mut tallies = before.remove(&topic.id).unwrap_or_default();
-            if recounts && topic.entry.config.compact {
+            let mut partitions = topic.entry.partitions.iter();
+            let has_lost_end = partitions.any(|it| it.losses.version() > self.last_loss);
+            if has_lost_end || (recounts && topic.entry.config.compact) {
                 tallies.clear();
             }
             tallies.resize_with(topic.entry.partitions.len(), Arc::default);
@@ -108,7 +114,7 @@ impl Counter {
         // A change copies the tally, because the coordinators share it.
         let tally = self.tally(at);
         if let Some(ends) = ends {
-            // The log has lost records, as in an unclean election.
+            // The log has lost records in a way that the image does not show.
             if ends.acked_end.max(ends.high_watermark) < tally.read().end {
                 *tally = Arc::default();
             }

@@ -7,8 +7,8 @@ use super::image::{BrokerState, Op};
 use super::machine::{Control, too_new};
 use super::state::{BrokerSession, Role};
 use super::{
-    Action, Command, Event, Ticket, drain, elect, forget, moves, policy, rebalance, successors,
-    voters,
+    Action, Command, Event, Ticket, drain, elect, forget, losses, moves, policy, rebalance,
+    successors, voters,
 };
 use crate::Mono;
 use crate::ids::{At, BrokerId, RunId, TopicId};
@@ -294,6 +294,7 @@ impl Control {
         };
         for request in std::mem::take(&mut leading.alters).into_values() {
             let op = policy::alter_isr(draft.image(), &request, self.config.rules);
+            let op = op.map(|op| losses::record(op, &request, draft.at().version));
             draft.extend(op.into_iter().collect());
         }
     }

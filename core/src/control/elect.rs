@@ -4,9 +4,9 @@
 //!
 //! The topic setting `unclean_election` can also trigger unclean elections.
 
-use super::Refusal;
 use super::change::{Change, changed, conflict, invalid, lead, size};
 use super::image::{Image, Op, PartitionEntry};
+use super::{Refusal, losses};
 use crate::ids::{BrokerId, TopicName, TopicPartition};
 use std::collections::BTreeSet;
 
@@ -27,17 +27,17 @@ pub(super) fn elect(
 ) -> Result<Change, Refusal> {
     // Internal topics are allowed too, because they can lose their leaders like any other topic.
     let found = image.topic_by_name(name);
-    let (topic, entry) = found.ok_or_else(|| Refusal::TopicNotFound { name: name.clone() })?;
-    if partition.is_some_and(|partition| size(partition) >= entry.partitions.len()) {
+    let (id, topic) = found.ok_or_else(|| Refusal::TopicNotFound { name: name.clone() })?;
+    if partition.is_some_and(|partition| size(partition) >= topic.partitions.len()) {
         return Err(invalid(format!(
             "no such partition: {name} has {} partition(s), counted from \
             0",
-            entry.partitions.len()
+            topic.partitions.len()
         )));
     }
     let mut ops = Vec::new();
     let mut led_by_other = None;
-    for (index, entry) in (0..).zip(&entry.partitions) {
+    for (index, entry) in (0..).zip(&topic.partitions) {
         if partition.is_some_and(|partition| partition != index) {
             continue;
         }
@@ -53,11 +53,12 @@ pub(super) fn elect(
             let mut next = entry.clone();
             if unclean {
                 abandon_dead_members(image, &mut next);
+                losses::suspect(image, topic, &mut next);
             }
             lead(&mut next, Some(leader));
             ops.extend(changed(
                 TopicPartition {
-                    topic,
+                    topic: id,
                     partition: index,
                 },
                 entry,
@@ -74,7 +75,7 @@ pub(super) fn elect(
              broker has just failed, retry in a few seconds"
         )));
     }
-    Ok(Change { topic, ops })
+    Ok(Change { topic: id, ops })
 }
 
 /// Returns the in-sync replica that should replace a partition's current leader. That is `broker`
@@ -120,10 +121,11 @@ pub(super) fn by_setting(image: &Image, lost: &BTreeSet<BrokerId>) -> Vec<Op> {
             && image.count_alive(&entry.isr) < entry.logs_to_compare(&topic.config).max(1)
     });
     abandoned
-        .filter_map(|(partition, _, entry)| {
+        .filter_map(|(partition, topic, entry)| {
             let leader = survivor(image, entry, partition.partition, None).ok()??;
             let mut next = entry.clone();
             abandon_dead_members(image, &mut next);
+            losses::suspect(image, topic, &mut next);
             lead(&mut next, Some(leader));
             changed(partition, entry, next)
         })

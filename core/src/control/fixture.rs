@@ -92,6 +92,7 @@ pub(crate) fn add_topic(name: &str, min_isr: u32, replicas: &[u32]) -> Op {
         removing: Vec::new(),
         leader_epoch: LeaderEpoch(1),
         former_min_isr: None,
+        losses: Default::default(),
         placement: Default::default(),
         part_epoch: PartEpoch(1),
         replicas: replicas.clone(),
@@ -124,6 +125,7 @@ pub(super) fn wish(image: &Image, isr: &[u32]) -> AlterIsr {
         broker_epoch: epoch(leader),
         leader_epoch: entry.leader_epoch,
         part_epoch: entry.part_epoch,
+        log_end: None,
         isr: isr.iter().map(|id| (b(*id), epoch(b(*id)))).collect(),
     }
 }

@@ -87,6 +87,14 @@ pub struct Image {
     pub tenants: Arc<Tenants>,
     #[serde(default, skip_serializing_if = "Deletions::is_empty")]
     pub deletions: Arc<Deletions>,
+    /// The version that recorded the newest [loss](crate::loss) in any partition, or 0. It spares
+    /// coordinators a pass over all partitions of each image.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub last_loss: u64,
+}
+
+fn is_zero(version: &u64) -> bool {
+    *version == 0
 }
 
 fn is_empty(grants: &GrantSpecs) -> bool {
@@ -197,6 +205,7 @@ impl Image {
             identity: false,
             tenants: Arc::default(),
             deletions: Arc::default(),
+            last_loss: 0,
         }
     }
 
@@ -259,10 +268,12 @@ impl Image {
             // votes were all for epochs before the new one.
             entry.rolled_back = false;
         }
-        for (partition, _, _) in self.partitions() {
+        for (partition, topic, _) in self.partitions() {
             if let Some(entry) = next.topics.partition_mut(partition) {
                 entry.leader_epoch.0 += leap;
                 entry.part_epoch.0 += leap;
+                // The lost brokers may have committed records without the ISR that this image has.
+                super::losses::suspect(self, topic, entry);
             }
         }
         next.hash = chain(self.hash, at, b"one voter");
@@ -279,6 +290,7 @@ impl Image {
             Op::SetBalancing { balancing } => self.balancing = balancing.clone(),
             Op::SetPartition { partition, entry } => {
                 *self.topics.partition_mut(*partition)? = entry.clone();
+                self.last_loss = self.last_loss.max(entry.losses.version());
             }
             Op::AddTopic { id, entry } => {
                 let used = self.topics.contains_key(id) || self.tombstones.contains_key(id);
@@ -638,6 +650,7 @@ mod tests {
             "draining",
             "balancing",
             "placement",
+            "loss",
             "grants",
             "account_keys",
             "identity",

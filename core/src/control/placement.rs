@@ -8,6 +8,7 @@ use crate::ids::{BrokerId, LeaderEpoch, PartEpoch, TopicId, TopicName, TopicPart
 use crate::limits::{
     DELAY_PARTITIONS, DELAY_TOPIC, GROUP_PARTITIONS, GROUPS_TOPIC, min_isr_default,
 };
+use crate::loss::Losses;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -256,6 +257,7 @@ fn new_partition(replicas: Vec<BrokerId>, isr: Vec<BrokerId>) -> PartitionEntry 
         leader_epoch: LeaderEpoch(1),
         former_min_isr: None,
         placement: Placement::Free,
+        losses: Losses::default(),
         part_epoch: PartEpoch(1),
     }
 }

@@ -13,6 +13,7 @@
 //! | `redrive::Ledgers` | the dead letters that have been redriven |
 //! | `transactions::Transactions` | transactional ids |
 //! | `expiry::Expiry` | how long groups have been idle |
+//! | `losses::FollowedLosses` | how far all of these have followed logs that lost their ends |
 //!
 //! `dispatch` passes each request to its machine, and has the rules that span machines. `patterns`
 //! does the same for requests about a selector.
@@ -35,6 +36,7 @@ mod dead_letters;
 mod dispatch;
 mod emptied;
 mod expiry;
+mod losses;
 mod members;
 mod modes;
 mod patterns;
@@ -66,6 +68,7 @@ use crate::rules::{Rules, Weakening};
 use compaction::LogSize;
 use emptied::Emptied;
 use expiry::Expiry;
+use losses::FollowedLosses;
 use members::Memberships;
 use pending::PendingOffsets;
 pub use places::{Places, Standing};
@@ -205,6 +208,7 @@ pub struct Groups {
     transactions: Transactions,
     expiry: Expiry,
     emptied: Emptied,
+    losses: FollowedLosses,
 
     /// The newest cluster metadata that this coordinator has received.
     image: Option<Arc<Image>>,
@@ -272,6 +276,7 @@ impl Groups {
         self.members.begin(now);
         self.share_groups.begin(now);
         self.pending.begin(now);
+        self.losses.begin(now);
         self.work.begin(now);
         self.next.endings = self.transactions.begin(now);
         self.log.opened(&self.snapshot(now));
@@ -338,6 +343,7 @@ impl Groups {
                     .follow_topics(&image, &self.positions, &mut self.next);
                 self.transactions.follow_topics(&image);
                 self.members.follow_topics(now, &image, &mut self.next);
+                self.follow_losses(now, &image);
                 self.image = Some(image);
             }
             Input::Deleted { topics } => self.drop_topics(topics),
@@ -471,6 +477,7 @@ impl Groups {
 
         self.emptied.expire(now);
         self.transactions.expire(now);
+        self.next.records.extend(self.losses.settle(now));
         self.next.records.extend(self.pending.expire(now));
         self.members.expire_all(now, &mut self.next);
         self.share_groups.expire(now, &mut self.next.records);

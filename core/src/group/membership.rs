@@ -190,6 +190,28 @@ impl Membership {
         });
     }
 
+    /// Removes each owner of a partition that `is_selected` from that partition's topic. A Kafka
+    /// member has one session for all its topics, so it is removed from the group.
+    pub(super) fn remove_owners(
+        &mut self,
+        is_selected: impl Fn(TopicId, u32) -> bool,
+        epochs: &mut u64,
+    ) {
+        let mut owners = Vec::new();
+        for (topic, sharing) in &self.topics {
+            for (name, member) in &sharing.members {
+                if member.assigned.keys().any(|no| is_selected(*topic, *no)) {
+                    let only = (!self.kafka.contains_key(name)).then_some(*topic);
+                    owners.push((name.clone(), only));
+                }
+            }
+        }
+
+        for (name, only) in owners {
+            self.leave((&name, only), None, epochs);
+        }
+    }
+
     /// Removes all members from a deleted topic.
     pub(super) fn drop_topic(&mut self, topic: TopicId, epochs: &mut u64) {
         self.retain(epochs, |of, _, _| of != topic);

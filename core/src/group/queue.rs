@@ -12,6 +12,7 @@ mod errors;
 mod history;
 mod jobs;
 mod keys;
+mod lost_end;
 mod ready;
 mod replayed;
 mod saved;
@@ -166,6 +167,9 @@ pub(super) struct Queue {
     /// number is invalid: it was issued before the group's offsets were reset, or for another
     /// topic.
     first_delivery: Option<u64>,
+    /// For each time that the log has lost its end: the first lost offset, and the number of the last
+    /// delivery until then.
+    lost_deliveries: Vec<(Offset, u64)>,
     /// Whether the group has started to process this partition. Records that retention deleted
     /// before the group started are not counted as expired jobs.
     begun: bool,

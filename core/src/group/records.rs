@@ -6,6 +6,7 @@
 //! - `a/…`: a committed offset of the anonymous reader.
 //! - `epochs`: the highest epoch that any group has had.
 //! - `deliveries`: the highest delivery number of any receipt.
+//! - `losses`: up to which version of the image positions have followed logs that lost their ends.
 //! - `barrier`: no content.
 //! - `q/<group>/<topic id>/<partition>`: changes to a work queue.
 //! - `s/<group>/<topic id>`: the settings of a work queue.
@@ -32,7 +33,7 @@ use super::queue::Changes;
 use super::redrive::{Change, LedgerId};
 use super::transactions::TransactionalId;
 use super::work::Settings;
-use crate::ids::{ConsumerId, GroupId, TopicId};
+use crate::ids::{ConsumerId, GroupId, Offset, TopicId, TopicPartition};
 use crate::record::transaction::TransactionNumber;
 use crate::selector::Selector;
 use serde::{Deserialize, Serialize};
@@ -44,6 +45,15 @@ pub type Record = (Vec<u8>, Option<Vec<u8>>);
 /// Identifies a committed offset by its reader, topic and partition.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Position(pub(super) Reader, pub(super) TopicId, pub(super) u32);
+
+impl Position {
+    pub(super) fn place(&self) -> TopicPartition {
+        TopicPartition {
+            topic: self.1,
+            partition: self.2,
+        }
+    }
+}
 
 /// A committed offset as it is stored in the coordinator's log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,6 +82,22 @@ impl Finished {
             by: None,
             annotation: Annotation::default(),
         }
+    }
+
+    /// Returns this offset after its log has lost the records from `end` on.
+    pub(super) fn rewound_to(&self, end: Offset) -> Self {
+        let mut rewound = self.clone();
+        // Some Kafka clients repeat the stored epoch in all their commits, which would then count as
+        // late.
+        rewound.annotation.leader_epoch = None;
+
+        let last = end.cast_signed() - 1;
+        if self.offset > last {
+            rewound.offset = last;
+            // The consumer's own position is no longer valid either.
+            rewound.by = None;
+        }
+        rewound
     }
 }
 
@@ -109,12 +135,14 @@ pub(super) enum Key {
     /// The key of the highest delivery number so far. Each delivery of a job to a worker gets a new
     /// number, which makes its receipt unique.
     Deliveries,
+    Losses,
     /// The key of an empty record that a new coordinator writes before it replays its log.
     Barrier,
 }
 
 const EPOCHS: &str = "epochs";
 const DELIVERIES: &str = "deliveries";
+const LOSSES: &str = "losses";
 const BARRIER: &str = "barrier";
 
 impl Key {
@@ -128,6 +156,7 @@ impl Key {
         match text {
             EPOCHS => return Some(Self::Epochs),
             DELIVERIES => return Some(Self::Deliveries),
+            LOSSES => return Some(Self::Losses),
             BARRIER => return Some(Self::Barrier),
             _ => {}
         }
@@ -339,6 +368,11 @@ pub(super) fn of_deliveries(deliveries: u64) -> Record {
         DELIVERIES.as_bytes().to_vec(),
         Some(serde_json::to_vec(&deliveries).expect("a number")),
     )
+}
+
+/// Returns the record of how far the coordinator has followed logs that lost their ends.
+pub(super) fn of_losses(versions: &impl Serialize) -> Record {
+    (LOSSES.as_bytes().to_vec(), Some(json(versions)))
 }
 
 /// Returns the empty record that a coordinator writes before it replays its log. Once this record

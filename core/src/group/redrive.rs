@@ -12,6 +12,7 @@
 mod copies;
 mod discard;
 mod letter;
+mod lost_end;
 mod tally;
 
 use crate::ids::{GroupId, Offset, TopicId, TopicName};

@@ -147,6 +147,10 @@ impl Replicas {
                 leader: self.leader_by_image(partition),
             });
         };
+        // If this leader failed after an append, the next one would report the wrong end (G4).
+        if leading.must_report_end {
+            return Err(AppendError::NotLeader { leader: None });
+        }
         if !self.has_space_for(partition) {
             return Err(AppendError::StorageFull);
         }

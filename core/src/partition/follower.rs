@@ -140,6 +140,11 @@ impl Replicas {
             self.adopt(item.partition, item.leader_epoch);
         }
 
+        // A log must not join the ISR before it is known which of its records are lost.
+        let entry = self.entry(item.partition);
+        if !in_isr && entry.is_some_and(|entry| entry.losses.is_suspected()) {
+            return ReplicateOutcome::Unknown;
+        }
         self.follow(item, in_isr)
     }
 
@@ -207,7 +212,13 @@ impl Replicas {
 
         let cut = match new.first() {
             None | Some(_) if starts_over => Cut::start_over(item),
-            None => Cut::Nothing,
+            None => match self.lost_suffix(log, item).filter(|_| !in_isr) {
+                Some(from) if from < log.high_watermark => {
+                    return self.refuse_other_records(item, from);
+                }
+                Some(from) => Cut::Truncate(from),
+                None => Cut::Nothing,
+            },
             Some(first) => match cut_for(log, first) {
                 Ok(cut) => cut,
                 Err(offset) => return self.refuse_other_records(item, offset),
@@ -230,6 +241,16 @@ impl Replicas {
         self.append_from_leader(item.partition, cut, &new);
         self.learn_skipped_keys(item);
         self.acknowledge_item(item)
+    }
+
+    /// Returns the end of the item, if `log` continues there with records that the partition has lost.
+    /// They conflict with nothing until the leader appends. But if the log joined the ISR, readers
+    /// could get them again, and would then skip the new records at their offsets (G4).
+    fn lost_suffix(&self, log: &Log, item: &ReplicateItem) -> Option<Offset> {
+        let end = item.batches.last().map_or(item.from, Batch::end_offset);
+        let losses = &self.entry(item.partition)?.losses;
+        let is_lost = end < log.end && losses.end_after(log.epoch_before(log.end)) == Some(end);
+        is_lost.then_some(end)
     }
 
     fn set_tracked(&mut self, partition: TopicPartition, is_tracked: bool) {

@@ -169,6 +169,11 @@ impl Replicas {
             return;
         }
 
+        // A crash could still shorten a log that is not synced.
+        if leading.must_report_end && log.synced_end < log.end {
+            return;
+        }
+
         // Carry over the members that the pending request adds. The controller may still accept
         // that request, so the high watermark must continue to wait for those members.
         let pending = leading.isr_request.take();
@@ -178,6 +183,7 @@ impl Replicas {
         };
 
         let wanted = leading.wanted_isr(log, me, criteria, self.rules);
+        let wanted = wanted.or_else(|| leading.must_report_end.then(|| leading.isr.clone()));
         let wanted = wanted.and_then(|wanted| registered_isr(leading, me, own_epoch, &wanted));
         let isr = match (wanted, pending) {
             (Some(isr), _) => isr,
@@ -238,6 +244,7 @@ impl Replicas {
             leader_epoch: replica.log.leader_epoch,
             part_epoch: leading.part_epoch,
             isr: request.isr.clone(),
+            log_end: leading.must_report_end.then_some(leading.epoch_start),
         }));
     }
 

@@ -21,6 +21,8 @@ pub(super) struct Leading {
     pub(super) isr: Vec<BrokerId>,
     pub(super) part_epoch: PartEpoch,
     pub(super) min_isr: u32,
+    /// Whether the image suspects a [loss](crate::loss), and waits for this leader's log end.
+    pub(super) must_report_end: bool,
     /// The compression to apply to uncompressed batches.
     pub(super) compression: Option<Compression>,
     pub(super) indexes_keys: bool,
@@ -293,6 +295,7 @@ impl Leading {
             isr: entry.isr.clone(),
             part_epoch: entry.part_epoch,
             min_isr,
+            must_report_end: entry.losses.is_suspected(),
             compression: None,
             indexes_keys: false,
             alive: 0,
@@ -570,6 +573,7 @@ impl Leading {
     /// ISR again. That advances `part_epoch`, which invalidates all older requests.
     pub(super) fn learn(&mut self, entry: &PartitionEntry, min_isr: u32, image: &Image) {
         self.min_isr = min_isr;
+        self.must_report_end = entry.losses.is_suspected();
         if entry.part_epoch != self.part_epoch {
             self.part_epoch = entry.part_epoch;
             self.isr.clone_from(&entry.isr);

@@ -391,6 +391,9 @@ pub struct AlterIsr {
     pub part_epoch: PartEpoch,
     /// The requested ISR members, each with its broker epoch as known to the leader.
     pub isr: Vec<(BrokerId, BrokerEpoch)>,
+    /// Where the leader's log ends, if the image suspects a [loss](crate::loss).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log_end: Option<Offset>,
 }
 
 /// Leader to follower: batches to append. An item without batches only reports the high watermark.

@@ -36,6 +36,7 @@ mod kafka_transactions;
 mod lag;
 mod leaders;
 mod lookup;
+mod lost_end;
 mod memory;
 mod mirror;
 mod newest;

@@ -553,6 +553,7 @@ mod tests {
             identity: false,
             tenants: std::sync::Arc::default(),
             deletions: std::sync::Arc::default(),
+            last_loss: 0,
         }
     }
 
@@ -566,6 +567,7 @@ mod tests {
             leader: None,
             leader_epoch: LeaderEpoch(1),
             former_min_isr: None,
+            losses: Default::default(),
             placement: Default::default(),
             part_epoch: PartEpoch(1),
         }

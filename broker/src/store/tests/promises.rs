@@ -34,6 +34,7 @@ pub(super) fn image(epoch: u64, version: u64) -> Arc<Image> {
         identity: false,
         tenants: std::sync::Arc::default(),
         deletions: std::sync::Arc::default(),
+        last_loss: 0,
     })
 }
 

@@ -79,14 +79,20 @@ fn groups_to_ask(broker: &Broker, topics: &[LedTopic]) -> BTreeSet<GroupId> {
 
 async fn trim(broker: &Broker, topic: &LedTopic, confirmed: &ConfirmedOffsets) {
     // A group may have been added while the coordinators were being asked.
-    let current = broker
-        .image()
-        .and_then(|image| Some(image.topics.get(&topic.id)?.config.retention_groups.clone()));
-    if current.as_ref() != Some(&topic.groups) {
+    let Some(image) = broker.image() else {
+        return;
+    };
+    let current = image.topics.get(&topic.id);
+    if current.is_none_or(|current| current.config.retention_groups != topic.groups) {
         return;
     }
 
     for &partition in &topic.partitions {
+        let entry = image.partition(partition);
+        if !entry.is_some_and(|entry| confirmed.have_followed(&topic.groups, &entry.losses)) {
+            continue;
+        }
+
         let Some(view) = leader_view(broker, partition) else {
             continue;
         };

@@ -1,6 +1,7 @@
 //! The state of each partition of a topic.
 
 use crate::ids::{BrokerId, LeaderEpoch, PartEpoch};
+use crate::loss::Losses;
 use pubsub_api::topic::StoredConfig;
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +32,9 @@ pub struct PartitionEntry {
     /// What a rebalance may do with the partition.
     #[serde(default, skip_serializing_if = "Placement::is_free")]
     pub placement: Placement,
+    /// Where the log has lost its end.
+    #[serde(default, skip_serializing_if = "Losses::is_empty")]
+    pub losses: Losses,
 }
 
 impl PartitionEntry {

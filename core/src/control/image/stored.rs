@@ -30,6 +30,7 @@ impl Image {
             balancing,
             tenants,
             deletions,
+            last_loss,
         } = self;
         serde_json::to_vec(&Self {
             cluster_id: *cluster_id,
@@ -47,6 +48,7 @@ impl Image {
             balancing: balancing.clone(),
             tenants: tenants.clone(),
             deletions: deletions.clone(),
+            last_loss: *last_loss,
         })
     }
 

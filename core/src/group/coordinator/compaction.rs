@@ -92,6 +92,7 @@ impl Groups {
         all.extend(self.expiry.all());
         all.extend(self.transactions.all(now));
         all.extend(self.pending.all());
+        all.extend(self.losses.record());
         all
     }
 }

@@ -70,7 +70,10 @@ impl Groups {
                     .request(now, ticket, &id, operation, &mut self.next);
             }
 
-            GroupRequest::Join(join) => self.join(now, &join).map(GroupReply::Joined),
+            GroupRequest::Join(join) => self
+                .join(now, &join)
+                .inspect(|_| self.losses.note_join(&join))
+                .map(GroupReply::Joined),
             GroupRequest::Leave {
                 group,
                 consumer,
@@ -216,19 +219,20 @@ impl Groups {
         }
         let member_epoch = self.members.check_commit(now, &commit)?;
 
+        let finished = Finished {
+            offset: commit.offset,
+            member_epoch,
+            by: commit.consumer.clone(),
+            annotation: commit.annotation.clone().unwrap_or_default(),
+        };
+        let finished = self.check_late_commit(&commit, finished)?;
+        let offset = finished.offset;
         let CommitOffset {
             reader,
             topic,
             partition,
-            offset,
             ..
         } = commit;
-        let finished = Finished {
-            offset,
-            member_epoch,
-            by: commit.consumer,
-            annotation: commit.annotation.unwrap_or_default(),
-        };
 
         if let Some(transaction) = commit.transaction {
             let group = reader.group().ok_or(GroupError::NotFound)?;
@@ -353,6 +357,7 @@ impl Groups {
             summary: self.members.summary(group),
             pending,
             selectors,
+            followed_loss: self.losses.version(),
         })
     }
 

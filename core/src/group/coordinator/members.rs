@@ -1,6 +1,7 @@
 //! The members of all groups of one coordinator: their sessions, their assignments, and whether
 //! they may commit.
 
+use super::losses::LostEnds;
 use super::round::Round;
 use crate::Mono;
 use crate::control::image::Image;
@@ -10,7 +11,7 @@ use crate::group::kafka::{
 use crate::group::membership::{Joining, Membership};
 use crate::group::records::{self, Record};
 use crate::group::{CommitOffset, GroupError, GroupMember};
-use crate::ids::{ConsumerId, GroupId, TopicId};
+use crate::ids::{ConsumerId, GroupId, TopicId, TopicPartition};
 use crate::rules::{Rules, Weakening};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -552,6 +553,19 @@ impl Memberships {
             rebalance.revoke_deleted(now, image);
             next.records.extend(rebalance.take_changes(group));
         }
+    }
+
+    /// Removes the owners of partitions that have lost their ends, as if their sessions had expired.
+    /// That fences their commits, and makes them look up the committed offsets again.
+    pub(super) fn remove_owners(&mut self, now: Mono, ends: &LostEnds, next: &mut Round) {
+        let is_lost = |topic, partition| ends.contains_key(&TopicPartition { topic, partition });
+        for membership in self.groups.values_mut() {
+            membership.remove_owners(is_lost, &mut self.epochs);
+        }
+        for rebalance in self.rebalances.values_mut() {
+            rebalance.remove_owners(now, is_lost);
+        }
+        self.log_all_changes(next);
     }
 
     /// Ends all memberships in the topics that were deleted.

@@ -1,6 +1,7 @@
 //! Offsets that were committed in a transaction. They stay pending until the transaction's marker
 //! arrives.
 
+use super::losses::LostEnds;
 use crate::Mono;
 use crate::group::records::{self, Finished, Pending, Position, Record};
 use crate::group::transactions::{IDS_MAX, InTransaction, TIMEOUT_MS_MAX, TransactionError};
@@ -187,6 +188,18 @@ impl PendingOffsets {
         dropped
             .map(|(key, _)| records::of_pending(&key, None))
             .collect()
+    }
+
+    /// Moves the offsets back to where their logs have lost their ends, and returns their records.
+    pub(super) fn rewind(&mut self, ends: &LostEnds) -> Vec<Record> {
+        let mut changes = Vec::new();
+        for (key, pending) in &mut self.offsets {
+            if let Some(end) = ends.get(&key.0.place()) {
+                pending.finished = pending.finished.rewound_to(*end);
+                changes.push(records::of_pending(key, Some(pending)));
+            }
+        }
+        changes
     }
 
     /// Returns whether any group has a pending offset in one of the topics.

@@ -2,6 +2,7 @@
 //! again, and a ledger records which dead letters have been redriven. This module handles requests
 //! to the ledgers, creates their log records, and exports and imports them for backups.
 
+use super::losses::LostEnds;
 use super::round::Round;
 use crate::backup::{Progress, RedrivenLetters};
 use crate::group::records::{self, Record};
@@ -28,6 +29,22 @@ impl Ledgers {
         let record = records::of_redrive(&id, change.as_ref());
         self.replay(id, change);
         record
+    }
+
+    /// Forgets the dead letters that their topics have lost, and returns the log records of that.
+    pub(super) fn rewind(&mut self, ends: &LostEnds) -> Vec<Record> {
+        let mut changed = Vec::new();
+        for (id, ledger) in &self.0 {
+            let topic = id.dead_letter_topic;
+            let rewound =
+                ledger.rewound(|partition| ends.get(&TopicPartition { topic, partition }).copied());
+            if rewound != *ledger {
+                changed.push((id.clone(), rewound));
+            }
+        }
+
+        let replace = |(id, ledger)| self.change(id, Some(Change::Whole(ledger)));
+        changed.into_iter().map(replace).collect()
     }
 
     /// Returns log records from which all ledgers can be rebuilt.

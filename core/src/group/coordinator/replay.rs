@@ -38,6 +38,7 @@ impl Groups {
             Key::Deliveries => parsed(value, |number| {
                 self.work.number_after(number.unwrap_or_default())
             }),
+            Key::Losses => parsed(value, |versions| self.losses.replay(versions)),
             Key::Group(group) => parsed(value, |membership| {
                 self.members.replay_group(group, membership)
             }),

@@ -2,6 +2,7 @@
 
 mod defaults;
 mod jobs;
+mod lost_end;
 mod metadata;
 mod pacer;
 mod purged;
@@ -166,7 +167,9 @@ impl Work {
                 refused.push(receipt);
                 continue;
             };
-            if !queue.judge(now, receipt, handling, &topic.settings) {
+            if queue.is_for_lost_record(receipt)
+                || !queue.judge(now, receipt, handling, &topic.settings)
+            {
                 refused.push(receipt);
             }
             self.changed.insert((id.clone(), receipt.partition));

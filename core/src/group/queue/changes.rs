@@ -37,6 +37,10 @@ pub(in crate::group) struct Changes {
     /// a snapshot. Brokers of older versions ignore this field and `skipped`.
     #[serde(rename = "f", skip_serializing_if = "Option::is_none")]
     first_delivery: Option<u64>,
+    /// See [`Queue::lost_deliveries`]. Set only in the first record of a snapshot. Requires
+    /// `Feature::Release0_6`.
+    #[serde(rename = "l", skip_serializing_if = "Vec::is_empty")]
+    lost_deliveries: Vec<(Offset, u64)>,
     /// Two running totals of skipped records: those that the filter excluded, and those that are
     /// dead letters of other groups.
     #[serde(rename = "s", skip_serializing_if = "Option::is_none")]
@@ -293,6 +297,7 @@ impl Queue {
             whole: fits || !self.logged,
             deliveries: Some(self.deliveries),
             first_delivery: self.first_delivery,
+            lost_deliveries: self.lost_deliveries.clone(),
             skipped: self.skipped(),
             done: vec![(0, self.floor)],
             ..self.empty_record()
@@ -325,6 +330,9 @@ impl Queue {
             };
         }
         self.first_delivery = changes.first_delivery.or(self.first_delivery);
+        if !changes.lost_deliveries.is_empty() {
+            self.lost_deliveries.clone_from(&changes.lost_deliveries);
+        }
         if let Some(skipped) = changes.skipped {
             (self.counted.filtered, self.counted.skipped_dead_letters) = skipped;
         }

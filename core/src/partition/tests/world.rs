@@ -197,6 +197,7 @@ impl World {
             leader: Some(BrokerId(1)),
             leader_epoch: LeaderEpoch(1),
             former_min_isr: None,
+            losses: Default::default(),
             placement: Default::default(),
             part_epoch: PartEpoch(0),
         };
@@ -228,6 +229,7 @@ impl World {
             identity: false,
             tenants: std::sync::Arc::default(),
             deletions: std::sync::Arc::default(),
+            last_loss: 0,
         };
         let mut world = Self {
             now: 1_000,

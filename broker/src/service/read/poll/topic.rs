@@ -5,7 +5,7 @@ use crate::service::groups::behind;
 use crate::service::read::fetch::Cursor;
 use crate::service::read::reader::{COORDINATOR_WAIT, Joining, ReaderSession, without_offsets};
 use crate::service::topics::Topic;
-use pubsub_core::group::{GroupError, Reader};
+use pubsub_core::group::{GroupError, Held, Reader};
 use pubsub_core::ids::Offset;
 use pubsub_core::wire::error::ProblemCode;
 use std::collections::BTreeMap;
@@ -46,6 +46,14 @@ impl From {
 
     fn of(&self, partition: u32) -> Option<Offset> {
         self.each.get(&partition).copied().or(self.all)
+    }
+
+    /// Returns whether a start lies beyond the offset at which its partition last lost its end.
+    fn is_past_loss(&self, topic: &Topic) -> bool {
+        (0..).zip(&topic.entry.partitions).any(|(number, entry)| {
+            let last = entry.losses.since(0).last();
+            last.is_some_and(|loss| self.of(number) > Some(loss.end))
+        })
     }
 }
 
@@ -89,6 +97,14 @@ impl OneTopic {
     ) -> ServiceResult<Vec<Cursor>> {
         let reader = &session.who.reader;
         let mut how = Joining::default();
+        if reader.group().is_none() && self.from.is_past_loss(topic) {
+            // The start may date from before the loss. As a mere heartbeat, this poll does not make
+            // the coordinator trust the reader's next commit.
+            how.held = Some(Held {
+                member_epoch: 0,
+                owned: None,
+            });
+        }
         let unanswered = [ProblemCode::Unavailable, ProblemCode::OutcomeUnknown];
 
         // Neither an anonymous reader nor one with its own start depends on a coordinator.

@@ -48,6 +48,7 @@ impl Cluster {
                 broker_epoch: epoch(leader),
                 leader_epoch: entry.leader_epoch,
                 part_epoch: entry.part_epoch,
+                log_end: None,
                 isr: entry.replicas.iter().map(|id| (*id, epoch(*id))).collect(),
             };
             self.give(leader, Input::AlterIsr(request));

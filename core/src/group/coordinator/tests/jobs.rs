@@ -1,6 +1,8 @@
 //! Tests of work queues whose topic changes: partitions are added, compaction removes records, or
 //! the topic is recreated.
 
+mod lost_end;
+
 use super::*;
 use crate::control::image::{Image, PartitionEntry, StoredConfig, TopicEntry};
 use crate::group::work::jobs::{JobId, JobOperation};
@@ -9,6 +11,7 @@ use crate::group::work::{
     WorkRequest, Worked, WorkingOn,
 };
 use crate::ids::{ClusterId, ControllerEpoch, LeaderEpoch, PartEpoch, TopicName};
+use crate::loss::Losses;
 
 /// A record. Its timestamp is its index among all published records.
 #[derive(Clone, Copy)]
@@ -27,6 +30,8 @@ struct Site {
     deleted: BTreeSet<TopicId>,
     partitions: Vec<Vec<Job>>,
     grown: bool,
+    /// The losses of every partition.
+    losses: Losses,
     /// The partition that currently has no leader, if any. Reads from it fail.
     offline: Option<u32>,
     /// The coordinator's requests to read the topic (peeks) that are waiting for a record.
@@ -46,6 +51,7 @@ impl Site {
             deleted: BTreeSet::new(),
             partitions: vec![vec![]; partitions],
             grown: false,
+            losses: Losses::default(),
             offline: None,
             waiting: vec![],
             published: 0,
@@ -83,6 +89,7 @@ impl Site {
             leader_epoch: LeaderEpoch(1),
             part_epoch: PartEpoch(1),
             former_min_isr: None,
+            losses: self.losses.clone(),
             placement: Default::default(),
         };
         let entry = Arc::new(TopicEntry {
@@ -108,6 +115,7 @@ impl Site {
                 )
                 .unwrap();
         }
+        image.last_loss = self.losses.version();
         self.step(Input::Metadata(Arc::new(image)));
         self.step(Input::Deleted {
             topics: self.deleted.clone(),

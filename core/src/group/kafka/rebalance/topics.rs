@@ -79,6 +79,18 @@ impl Group {
         }
     }
 
+    /// Removes the members that own a partition that `is_selected`.
+    pub(in crate::group) fn remove_owners(
+        &mut self,
+        now: Mono,
+        is_selected: impl Fn(TopicId, u32) -> bool,
+    ) {
+        self.remove(now, |_, member| {
+            let mut share = member.share.partitions.iter();
+            share.any(|(topic, partition)| is_selected(*topic, *partition))
+        });
+    }
+
     pub(super) fn owns_deleted(&self, id: &ConsumerId) -> bool {
         self.members
             .get(&split(id).0)
