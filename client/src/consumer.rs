@@ -459,6 +459,10 @@ impl Consumer {
             self.in_flight = InFlight::default();
             self.assigned.clear();
         }
+        if self.places.follow(&subscribed.truncations) {
+            // The requests in flight would wait at the old positions.
+            self.in_flight = InFlight::default();
+        }
         let mut given = self.reader.wanted(&subscribed);
         self.reader.member_epoch = grouped.then_some(subscribed.member_epoch);
         self.session = if grouped {

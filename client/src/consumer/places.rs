@@ -8,7 +8,7 @@
 
 use super::config::{ConsumerConfig, Start};
 use pubsub_api::ids::{Offset, TopicId};
-use pubsub_api::wire::client::{ReadRecord, SubscribedPartition};
+use pubsub_api::wire::client::{ReadRecord, SubscribedPartition, Truncation};
 use std::collections::BTreeMap;
 
 /// The consumer's position in one partition.
@@ -39,6 +39,16 @@ impl Position {
             start: next,
             keep: false,
         }
+    }
+
+    /// Forgets the records from `end` on, whose offsets other records now have.
+    fn rewind_to(&mut self, end: Offset) {
+        let last = signed(end) - 1;
+        self.next = self.next.min(end);
+        self.start = self.start.min(end);
+        self.finished = self.finished.min(end.checked_sub(1));
+        self.committed = self.committed.min(last);
+        self.tried = self.tried.min(Some(last));
     }
 
     fn committed(&mut self, offset: i64) {
@@ -82,6 +92,8 @@ pub(super) struct Places {
     grouped: bool,
     commit_start: bool,
     by_partition: BTreeMap<u32, Position>,
+    /// The highest version of a truncation that the positions have followed.
+    truncation_version: u64,
 }
 
 impl Places {
@@ -92,6 +104,7 @@ impl Places {
             grouped: config.group.is_some(),
             commit_start: config.commit_start,
             by_partition: BTreeMap::new(),
+            truncation_version: 0,
         }
     }
 
@@ -105,9 +118,23 @@ impl Places {
         let other = before.is_some() && self.topic != before;
         if other {
             self.by_partition.clear();
+            self.truncation_version = 0;
             self.start = Start::Committed;
         }
         other
+    }
+
+    /// Moves the positions back to where their partitions have lost records since the last call.
+    /// Returns whether there were such losses.
+    pub(super) fn follow(&mut self, truncations: &[Truncation]) -> bool {
+        let known = self.truncation_version;
+        for truncation in truncations.iter().filter(|it| it.version > known) {
+            self.truncation_version = self.truncation_version.max(truncation.version);
+            if let Some(place) = self.by_partition.get_mut(&truncation.partition) {
+                place.rewind_to(truncation.offset);
+            }
+        }
+        self.truncation_version > known
     }
 
     /// Returns where reading starts in a newly assigned partition. `first` is true if the consumer

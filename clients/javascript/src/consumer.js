@@ -466,6 +466,7 @@ export class Consumer {
     this.#member.join();
     await this.#transport.addBrokers(answer.brokers ?? [], signal);
     if (this.#places.isOtherTopic(answer.topic_id)) this.#assigned = [];
+    this.#places.follow(answer.truncations ?? []);
     const parts = answer.partitions?.length || grouped ? (answer.partitions ?? []) : [{ ...answer, partition: 0 }];
     const assigned = parts.map((/** @type {any} */ part) => Number(part.partition));
     await this.#takeUp(parts.filter((/** @type {any} */ part) => !this.#assigned.includes(Number(part.partition))), signal);

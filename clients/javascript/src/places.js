@@ -47,6 +47,8 @@ export class Places {
   #places = new Map();
   /** @type {ConsumedRecord[]} */
   #waiting = [];
+  /** The highest version of a truncation that the places have followed. */
+  #truncationVersion = 0;
 
   /** @param {string} topic @param {string | number | Date} start @param {boolean} grouped */
   constructor(topic, start, grouped) {
@@ -78,10 +80,34 @@ export class Places {
     if (other) {
       this.#places.clear();
       this.#waiting = [];
+      this.#truncationVersion = 0;
       this.#start = 'committed';
       this.readTopicId = undefined;
     }
     return other;
+  }
+
+  /**
+   * Moves back to where partitions have lost records since the last call, because other records now have their offsets.
+   * @param {{ partition: number, offset: number, version: number }[]} truncations
+   */
+  follow(truncations) {
+    for (const { partition, offset, version } of truncations.filter((each) => each.version > this.#truncationVersion)) {
+      this.#truncationVersion = Math.max(this.#truncationVersion, version);
+      this.#rewind(partition, offset);
+    }
+  }
+
+  /** @param {number} partition @param {number} end */
+  #rewind(partition, end) {
+    const place = this.#at(partition);
+    this.#waiting = this.#waiting.filter((record) => record.partition !== partition || record.offset < end);
+    place.next = Math.min(place.next, end);
+    place.start = Math.min(place.start, end);
+    for (const name of /** @type {const} */ (['handed', 'finished', 'committed', 'tried'])) {
+      const last = place[name];
+      if (last !== undefined) place[name] = Math.min(last, end - 1);
+    }
   }
 
   /** Whether a read came from another topic than the one that the places belong to. @param {{ topic_id?: string }} body */

@@ -222,6 +222,18 @@ test('a configured start counts once, or where nobody has said where the group i
   }
 });
 
+test('a place goes back once to where its partition has lost records', () => {
+  const places = reading(4, 10);
+  const truncations = [{ partition: 0, offset: 7, version: 30 }];
+  places.follow(truncations);
+  assert.equal(places.beginning(given(4), false), undefined);
+  assert.deepEqual([next(places), places.due()], [7, [[0, 6]]]);
+
+  places.take(places.cursors([0]), polled(7, 9));
+  places.follow(truncations);
+  assert.deepEqual([next(places), places.waiting], [9, 2]);
+});
+
 test('a partition that comes back is read on from where it was, unless somebody else moved the group', () => {
   const places = reading(4, 10);
   assert.equal(places.beginning(given(4), false), undefined);

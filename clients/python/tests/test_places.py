@@ -34,6 +34,19 @@ def test_a_partition_that_comes_back_is_read_on_from_where_it_was() -> None:
     assert places[0].next == 8, "what that commit finished is not read again"
 
 
+def test_a_place_goes_back_once_to_where_its_partition_has_lost_records() -> None:
+    places = reading(4, 10)
+    fetch(places, 10)
+    truncations = [{"partition": 0, "offset": 7, "version": 30}]
+    places.follow(truncations)
+    places.resume(0, 4)
+    assert (places[0].next, places.due(), places.waiting) == (7, [(0, 6)], [])
+
+    fetch(places, 7, 8)
+    places.follow(truncations)
+    assert (places[0].next, len(places.waiting)) == (9, 2)
+
+
 @pytest.mark.parametrize("committed", [-1, 2, 6, 20])
 def test_a_group_that_somebody_else_moved_is_followed(committed: int) -> None:
     places = reading(4, 10)

@@ -322,6 +322,7 @@ class ConsumerCore:
         self._session.epoch = int(answer.get("member_epoch") or 0) if grouped else None
         yield from self.transport.add_brokers(answer.get("brokers") or [])
         self._notice_topic(answer.get("topic_id"))
+        self._places.follow(answer.get("truncations") or [])
         parts = answer.get("partitions") or []
         if not parts and not grouped:
             parts = [{**answer, "partition": 0}]

@@ -7,7 +7,7 @@ a renewed membership jumps over no record that nobody has read. If somebody else
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Collection, Optional
+from typing import Collection, Mapping, Optional, Sequence
 
 from .records import Record
 
@@ -39,6 +39,8 @@ class Places:
         self._places: dict[int, Place] = {}
         #: Where to begin in partitions that are not read yet, because the caller said so.
         self._sought: dict[int, int] = {}
+        #: The highest version of a truncation that the places have followed.
+        self._truncation_version = 0
 
     def __getitem__(self, partition: int) -> Place:
         return self._places[partition]
@@ -63,6 +65,22 @@ class Places:
         """Forget everything: the topic is another one."""
         self._places.clear()
         self.waiting.clear()
+        self._truncation_version = 0
+
+    def follow(self, truncations: Sequence[Mapping[str, int]]) -> None:
+        """Move back to where partitions have lost records since the last call, because other records now have their offsets."""
+        for truncation in [each for each in truncations if each["version"] > self._truncation_version]:
+            self._truncation_version = max(self._truncation_version, truncation["version"])
+            self._rewind(truncation["partition"], truncation["offset"])
+
+    def _rewind(self, partition: int, end: int) -> None:
+        place = self._places.get(partition)
+        if place is None:
+            return
+        self.waiting = [record for record in self.waiting if record.partition != partition or record.offset < end]
+        place.next, place.start = min(place.next, end), min(place.start, end)
+        place.committed, place.tried = min(place.committed, end - 1), min(place.tried, end - 1)
+        place.handed, place.finished = min(place.handed, end - 1), min(place.finished, end - 1)
 
     def seek(self, partition: int, offset: int) -> None:
         """Read on from an offset."""
