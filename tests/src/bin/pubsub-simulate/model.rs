@@ -14,6 +14,7 @@ mod groups;
 mod jobs;
 mod lifecycle;
 mod logs;
+mod lost_end;
 mod lost_jobs;
 mod mirroring;
 mod operation;

@@ -122,7 +122,12 @@ const EXEMPT: &[(&str, &[&str])] = &[
 ];
 
 /// Rules that the core's simulator cannot test. Without each, a saved plan must fail with these words.
-const MUTANTS: [(&str, &str, &str); 2] = [
+const MUTANTS: [(&str, &str, &str); 3] = [
+    (
+        "LossesNotFollowed",
+        "jobs-after-unclean-elections.jsonl",
+        "OffsetFetch of run-topic0/0 returned",
+    ),
     (
         "EarlierExpiryForgotten",
         "tombstones-removed-before-a-change-of-settings.jsonl",

@@ -27,14 +27,23 @@ impl Run {
         protocol: Protocol,
         pick: usize,
     ) -> Result<()> {
-        let Some((partition, offset)) = self.topics[topic].pick(pick) else {
-            return Ok(());
-        };
+        match self.topics[topic].pick(pick) {
+            Some(position) => self.commit_at(topic, protocol, position).await,
+            None => Ok(()),
+        }
+    }
+
+    pub(super) async fn commit_at(
+        &mut self,
+        topic: usize,
+        protocol: Protocol,
+        (partition, offset): Position,
+    ) -> Result<()> {
         let metadata = match protocol {
             Protocol::Http => {
                 let name = &self.topics[topic].name;
                 let body = json!({"topic": name, "group_id": self.group, "partition": partition, "offset": offset});
-                self.caller.call(self.via, "POST /commit", &body).await?;
+                self.commit_over_http(topic, &body).await?;
                 String::new()
             }
             Protocol::Kafka => {
@@ -49,6 +58,19 @@ impl Run {
             .commits
             .insert(partition, (offset + 1, metadata));
         Ok(())
+    }
+
+    /// After a loss, a group may have to poll again before it commits.
+    async fn commit_over_http(&self, topic: usize, body: &Value) -> Result<()> {
+        let commit = async || self.caller.call(self.via, "POST /commit", body).await;
+        if !self.topics[topic].has_lost_end {
+            return commit().await.map(drop);
+        }
+        until("a commit follows a poll", async || {
+            self.poll(topic).await?;
+            commit().await.map(drop)
+        })
+        .await
     }
 
     /// Polls as the only member of the consumer group. Checks that the returned records start after

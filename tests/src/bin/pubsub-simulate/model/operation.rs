@@ -203,6 +203,11 @@ pub(super) enum Action {
         queue: usize,
         to_latest: bool,
     },
+    /// Makes a queue new, and gives it the setting `from`.
+    StartFrom {
+        queue: usize,
+        is_latest: bool,
+    },
     /// Publishes a copy of the newest dead letter, including its headers, to topic `to`. If the
     /// dead letter originally came from topic `to`, the copy acts as a redrive.
     Republish {
@@ -288,6 +293,11 @@ pub(super) enum Action {
     ReadReplicas,
     /// Lets another in-sync replica lead, or with Kafka the preferred one.
     Elect(Protocol),
+    /// Elects a replica of the topic's first partition that lacks records which the groups have used.
+    LoseEnd {
+        queue: usize,
+        pick: usize,
+    },
     Drain(bool),
     Rebalance(bool),
     /// Restarts the broker with an empty volume.

@@ -283,6 +283,9 @@ impl Run {
             Action::ToggleFair { queue } => self.toggle_fair(topic, queue).await,
             Action::Pace { queue } => self.pace(topic, queue).await,
             Action::Reset { queue, to_latest } => self.reset(topic, queue, to_latest).await,
+            Action::StartFrom { queue, is_latest } => {
+                self.start_from(topic, queue, is_latest).await
+            }
             Action::Republish { protocol, to } => self.republish(topic, protocol, to).await,
             Action::Lag => self.check_lag(topic).await,
             Action::Configure {
@@ -332,6 +335,7 @@ impl Run {
             Action::ReadReplicas => self.read_replicas(topic).await,
             Action::CancelMoves => self.cancel_moves(topic).await,
             Action::Elect(protocol) => self.elect(topic, protocol).await,
+            Action::LoseEnd { queue, pick } => self.lose_end(topic, queue, pick).await,
             Action::Drain(is_on) => {
                 self.caller.drained.lock().unwrap().insert(via);
                 self.switch(&format!("/admin/brokers/{via}/drain"), is_on)

@@ -129,6 +129,35 @@ impl Run {
         self.check_queue(topic, queue).await
     }
 
+    /// Deletes a queue's progress, and sets `from`. Setting it again must skip nothing.
+    pub(super) async fn start_from(
+        &mut self,
+        topic: usize,
+        queue: usize,
+        is_latest: bool,
+    ) -> Result<()> {
+        if !self.topics[topic + TOPICS].partitions.is_empty() {
+            return Ok(());
+        }
+        self.replay_share(topic, queue, true).await?;
+
+        let model = &self.topics[topic];
+        let operation = format!("PATCH /groups/{}", model.queues[queue].group);
+        let from = if is_latest { "latest" } else { "earliest" };
+        let body = json!({"topic": model.name, "from": from});
+        self.caller.call(self.via, &operation, &body).await?;
+        if is_latest {
+            let model = &mut self.topics[topic];
+            let skipped = model.positions().into_iter();
+            model.queues[queue].jobs = skipped.map(|at| (at, Job::Finished)).collect();
+            self.reach("a queue starts at the latest record", true);
+        }
+
+        self.publish_keyless(topic, 1).await?;
+        self.caller.call(self.via, &operation, &body).await?;
+        self.check_queue(topic, queue).await
+    }
+
     /// Acquires records in a new share session, and acknowledges each. Does nothing unless the
     /// topic has one partition, and Kafka has the verdict.
     pub(super) async fn share(

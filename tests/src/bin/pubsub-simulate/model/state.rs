@@ -27,6 +27,8 @@ pub(super) struct Topic {
     pub(super) crc32c: bool,
     /// Whether partitions were added since the topic was created or restored.
     pub(super) grown: bool,
+    /// Whether an unclean election has cut a log.
+    pub(super) has_lost_end: bool,
     /// Whether the topic's `max_record_bytes` is raised above the default.
     pub(super) allows_huge: bool,
     /// The Kafka setting `segment.ms`, which brokers store but do not use.

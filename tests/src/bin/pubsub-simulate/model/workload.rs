@@ -50,6 +50,7 @@ const CHANGES: &[Feature] = &[
     REPLICAS,
     DRAINS,
     LOST_VOLUMES,
+    UNCLEAN_ELECTIONS,
     CORRUPTION,
     SNAPSHOTS,
     BACKUPS,
@@ -116,6 +117,13 @@ const QUEUES: Feature = Feature {
             ]
         },
         |c| vec![c.take(), c.reset(), c.take(), c.ack_expired()],
+        |c| {
+            let start = c.with(|c| Action::StartFrom {
+                queue: c.queue,
+                is_latest: c.rng.random_ratio(3, 4),
+            });
+            vec![c.publish(), start, c.disruption(), c.take()]
+        },
         |c| {
             vec![
                 c.publish(),
@@ -582,6 +590,18 @@ const LOST_VOLUMES: Feature = Feature {
     }],
 };
 
+const UNCLEAN_ELECTIONS: Feature = Feature {
+    weight: 3,
+    enable: Choices::allow_copies,
+    phrases: &[|c| {
+        let loss = c.with(|c| Action::LoseEnd {
+            queue: c.queue,
+            pick: c.pick(),
+        });
+        vec![loss, c.disruption(), c.take(), c.ack_expired()]
+    }],
+};
+
 const CORRUPTION: Feature = Feature {
     weight: 2,
     enable: |c| c.setup.scrubs_often = c.rng.random(),
@@ -848,6 +868,7 @@ fn cost(action: &Action, burdens: usize) -> usize {
         // The new volume may wait half a minute for its vote.
         Action::ReplaceVolume if burdens > 0 => 4,
         Action::ReplaceVolume => 1,
+        Action::LoseEnd { .. } => 2,
         _ => 0,
     }
 }
