@@ -13,7 +13,7 @@ const past = [];
 export function note(found) {
   if (Date.now() - (past.at(-1)?.at ?? 0) < STEP_MS) return;
   const lags = new Map();
-  for (const { group_id: group, lag } of found) lags.set(group, (lags.get(group) ?? 0) + lag);
+  for (const { group_id: group, lag } of found) lags.set(group, (lags.get(group) ?? 0) + (lag ?? NaN));
   past.push({ at: Date.now(), lags, rest: found.length < NAMED_MAX ? 0 : NaN });
   past.splice(0, past.length - STEPS_MAX);
 }

@@ -97,7 +97,7 @@ type Load = {
   file_bytes: number;
   free_bytes: number;
   free_bytes_min: number;
-  lags: { group_id: string; topic: string; lag: number }[];
+  lags: { group_id: string; topic: string; lag: number | null }[];
 };
 type Broker = {
   broker_id: number;

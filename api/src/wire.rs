@@ -8,6 +8,7 @@ pub mod delayed;
 pub mod discovery;
 pub mod error;
 pub mod formats;
+pub mod gap;
 pub mod history;
 pub mod metrics;
 pub mod moment;

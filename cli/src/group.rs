@@ -238,14 +238,9 @@ fn describe(group: &GroupStatus) -> String {
             place.committed.to_string(),
             place.next_offset.to_string(),
             or_dash(place.high_watermark),
-            or_dash(place.lag),
+            lag_text(place.lag),
             or_dash(place.consumer_id.as_ref()),
-            if place.stuck {
-                "has lag but no consumer"
-            } else {
-                ""
-            }
-            .to_owned(),
+            remarks(place),
         ]);
     }
     let mut members = table(&["consumer", "reads", "session expires in"]);
@@ -280,6 +275,19 @@ fn describe(group: &GroupStatus) -> String {
     )
 }
 
+fn lag_text(lag: Option<u64>) -> String {
+    lag.map_or("unknown".to_owned(), |lag| lag.to_string())
+}
+
+/// Returns what is wrong with a group's progress in a partition.
+fn remarks(place: &GroupPartition) -> String {
+    let stuck = place.stuck.then(|| "has lag but no consumer".to_owned());
+    let missed = place
+        .missed
+        .map(|count| format!("missed {count} deleted offset(s)"));
+    Vec::from_iter(stuck.into_iter().chain(missed)).join("; ")
+}
+
 /// Returns a line with the total lag for each topic that has several partitions.
 fn totals(group: &GroupStatus) -> String {
     let topics = group
@@ -288,11 +296,7 @@ fn totals(group: &GroupStatus) -> String {
         .filter(|all| all.len() > 1);
     let line = |all: &[GroupPartition]| {
         let lag: Option<u64> = all.iter().map(|partition| partition.lag).sum();
-        format!(
-            "\ntotal lag in {}: {}",
-            all[0].topic,
-            lag.map_or("unknown".to_owned(), |lag| lag.to_string())
-        )
+        format!("\ntotal lag in {}: {}", all[0].topic, lag_text(lag))
     };
     topics.map(line).collect()
 }

@@ -22,6 +22,7 @@ use pubsub_core::filter::Filter;
 use pubsub_core::limits::{POLL_RECORDS_MAX, POLL_TIMEOUT_MS_MAX};
 use pubsub_core::selector::Selector;
 use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::wire::gap::Gap;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -169,6 +170,13 @@ impl SubscribeArgs {
     fn warn(&self, text: &str) {
         if !self.quiet {
             say(&format!("[WARN] {text}"));
+        }
+    }
+
+    /// Reports gaps even with `--quiet`, because the output would look complete.
+    fn warn_of_gaps(&self, gaps: &[Gap]) {
+        for gap in gaps {
+            say(&format!("[WARN] this reader {gap}"));
         }
     }
 

@@ -22,14 +22,16 @@ pub use topics::TopicsConsumer;
 
 use crate::filtering::{is_match, with_filter};
 use crate::transport::{Answer, CallError, Transport};
+use batch::log_gaps;
 use futures::future::join_all;
 use heartbeat::Heartbeat;
 use in_flight::{Done, InFlight};
 use places::{Beginning, Places};
 use pubsub_api::filter::Filter;
-use pubsub_api::ids::Offset;
+use pubsub_api::ids::{Offset, TopicId};
 use pubsub_api::wire::client::{Committed, Polled, Subscribed, SubscribedPartition, Unsubscribed};
 use pubsub_api::wire::error::ProblemCode;
+use pubsub_api::wire::gap::{Gap, GapReason};
 use reader::Reader;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -66,6 +68,10 @@ pub struct Consumer {
     /// offset overrode the configured start position.
     resumed: BTreeMap<u32, Offset>,
     assigned: Vec<u32>,
+    /// For each partition, the topic that the last returned records came from.
+    sources: BTreeMap<u32, TopicId>,
+    /// Whether the topic was recreated, until a batch has reported that.
+    is_replaced: bool,
     in_flight: InFlight,
     /// When `poll` last returned to the caller.
     returned_at: Instant,
@@ -113,6 +119,8 @@ impl Consumer {
             heartbeat: Heartbeat::new(config.work_max),
             config,
             assigned: Vec::new(),
+            sources: BTreeMap::new(),
+            is_replaced: false,
             in_flight: InFlight::default(),
             returned_at: Instant::now(),
             missed: BTreeSet::new(),
@@ -188,7 +196,14 @@ impl Consumer {
     /// # Cancel safety
     /// Safe: responses that were in flight are returned by the next call.
     pub async fn poll(&mut self) -> Result<Batch, ConsumeError> {
-        let batch = self.next_batch().await;
+        let mut batch = self.next_batch().await;
+        if let Ok(Batch { gaps, .. }) = &mut batch {
+            if std::mem::take(&mut self.is_replaced) {
+                let topic = Some(self.config.topic.clone());
+                gaps.insert(0, Gap::new(topic, GapReason::Replaced));
+            }
+            log_gaps(gaps);
+        }
         self.returned_at = Instant::now();
         self.heartbeat.work_begins();
         batch
@@ -242,6 +257,16 @@ impl Consumer {
             match result {
                 Ok(answer) => {
                     let polled: Polled = answer.json()?;
+                    if self.is_other_topic(polled.topic_id) {
+                        // The offset belongs to another topic of this name. Either that one was
+                        // recreated, or this broker does not know yet that it was.
+                        self.transport.pass_over(&answer.broker).await;
+                        self.join(false).await?;
+                        if self.releasing {
+                            return Ok(Batch::default());
+                        }
+                        continue;
+                    }
                     self.refusals = 0;
                     self.missed.remove(&partition);
                     let has_scanned = !self.filter.is_empty() && polled.next_offset > from;
@@ -264,6 +289,12 @@ impl Consumer {
                 Err(error) => self.refused(error).await?,
             }
         }
+    }
+
+    /// Returns whether `id` is known to differ from the id of the topic that is being read.
+    fn is_other_topic(&self, id: Option<TopicId>) -> bool {
+        id.zip(self.places.topic())
+            .is_some_and(|(id, current)| id != current)
     }
 
     /// Returns whether a poll may have been rejected because it had a filter.
@@ -301,7 +332,8 @@ impl Consumer {
         outcome
     }
 
-    /// Commits `offset` as the last processed record of a partition.
+    /// Commits `offset` as the last processed record of a partition. Does nothing if the last
+    /// records that were returned from that partition belong to a topic that has been recreated.
     ///
     /// # Errors
     /// Fails if the partition now belongs to another consumer, or if the request fails. See
@@ -311,6 +343,9 @@ impl Consumer {
     /// If the future is dropped, it is unknown whether the offset was committed. Repeating the
     /// commit is harmless.
     pub async fn commit_to(&mut self, partition: u32, offset: Offset) -> Result<(), ConsumeError> {
+        if self.is_other_topic(self.sources.get(&partition).copied()) {
+            return Ok(());
+        }
         self.commit_at(partition, i64::try_from(offset).unwrap_or(i64::MAX))
             .await
     }
@@ -341,7 +376,7 @@ impl Consumer {
         self.places.committing(partition, offset);
         let sent = self
             .transport
-            .json::<Committed>(self.reader.commit(partition, offset))
+            .json::<Committed>(self.reader.commit(self.places.topic(), partition, offset))
             .await;
         match sent {
             Ok(committed) => {
@@ -458,6 +493,7 @@ impl Consumer {
             // responses may contain records of the deleted topic.
             self.in_flight = InFlight::default();
             self.assigned.clear();
+            self.is_replaced = true;
         }
         if self.places.follow(&subscribed.truncations) {
             // The requests in flight would wait at the old positions.
@@ -591,6 +627,9 @@ impl Consumer {
     fn take(&mut self, partition: u32, mut polled: Polled, answer: &Answer) -> Batch {
         let records = std::mem::take(&mut polled.records);
         polled.records = self.places.hand_out(partition, records, polled.next_offset);
+        if let Some(topic) = self.places.topic().filter(|_| !polled.records.is_empty()) {
+            self.sources.insert(partition, topic);
+        }
         if self.filters_since.is_some() {
             polled
                 .records

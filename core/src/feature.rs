@@ -118,8 +118,6 @@ pub enum Feature {
     Histories,
     /// Brokers respond to [`crate::peer::request::LacksTombstones`].
     TombstoneChecks,
-    /// Brokers parse packed event ids.
-    PackedIds,
     /// A topic can have the setting `index_keys`.
     KeyHistoryIndex,
     /// Backups and changes of topics have the field `grown`.
@@ -206,7 +204,6 @@ impl Feature {
             | Self::LongTokens
             | Self::Histories
             | Self::TombstoneChecks
-            | Self::PackedIds
             | Self::KeyHistoryIndex
             | Self::DeclaredGrowth
             | Self::ValueFormats

@@ -98,6 +98,10 @@ pub struct CommitOffset {
     /// standalone consumer has made in the meantime.
     #[serde(default)]
     pub again: bool,
+    /// Whether the consumer must have joined the topic, because it named none by id, and an earlier
+    /// topic had the same name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_join: bool,
     /// A random id that distinguishes consumers that use the same name. It is the id that the
     /// consumer sent in [`JoinTopic`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -505,6 +509,9 @@ pub enum GroupError {
         "the partition has lost records, and other records now have their offsets, so nothing was committed"
     )]
     Truncated,
+    /// A commit may be meant for a deleted topic. See [`CommitOffset::needs_join`].
+    #[error("the topic was deleted and recreated, and this consumer has not read the new one")]
+    Recreated,
     /// No such group.
     #[error("the group does not exist")]
     NotFound,

@@ -262,6 +262,13 @@ pub struct CopyStatus {
 }
 
 impl CopyStatus {
+    /// Returns the lag, unless the worker's last report had none.
+    pub fn known_lag(&self) -> Option<u64> {
+        (self.contact_age_ms <= self.report_age_ms).then_some(self.lag_records)
+    }
+}
+
+impl CopyStatus {
     /// Returns a warning for the cluster's health, if the mirror needs attention.
     pub fn warning(&self, topic: &str) -> Option<String> {
         if self.snapshot_age_ms >= STALE_MS {

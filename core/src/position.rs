@@ -3,8 +3,11 @@
 //! The text is `VERSION_TOPIC-OFFSET.OFFSET_TOPIC-…`, which needs no escaping in a URL. `VERSION`
 //! is the version of the metadata in which the topics were selected, and `TOPIC` is the low half of
 //! a topic's id, in hexadecimal. Each partition has its next offset, or `x` if it has none.
+//!
+//! It ends in `~TIME`, in milliseconds since 1970, by which a broker detects overwritten offsets. A
+//! partition that could not be verified keeps its earlier time, as `~TOPIC.PARTITION.TIME`.
 
-use crate::ids::{Offset, TopicId};
+use crate::ids::{Offset, TopicId, TopicPartition};
 use crate::limits::{PARTITIONS_MAX, SELECTED_PARTITIONS_MAX};
 use crate::mirror::Inherited;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +19,10 @@ pub struct Position {
     version: u64,
     /// The next offset of each partition, by the topic's [`short_id`].
     topics: BTreeMap<u64, Vec<Option<Offset>>>,
+    /// The reader has passed no record that is newer. Releases before 0.6.0 wrote no time.
+    written_ms: Option<i64>,
+    /// The partitions that have an earlier time than `written_ms`.
+    unverified_ms: BTreeMap<(u64, u32), i64>,
 }
 
 /// Where a reader continues in one partition.
@@ -42,10 +49,20 @@ impl Position {
             Some((u64::from_str_radix(id, 16).ok()?, offsets?))
         };
 
-        let mut parts = text.split('_');
+        let unverified = |text: &str| {
+            let (id, rest) = text.split_once('.')?;
+            let (partition, ms) = rest.split_once('.')?;
+            let id = u64::from_str_radix(id, 16).ok()?;
+            Some(((id, partition.parse().ok()?), ms.parse().ok()?))
+        };
+
+        let mut suffixes = text.split('~');
+        let mut parts = suffixes.next()?.split('_');
         let position = Self {
             version: parts.next()?.parse().ok()?,
             topics: parts.map(topic).collect::<Option<_>>()?,
+            written_ms: suffixes.next().map(str::parse).transpose().ok()?,
+            unverified_ms: suffixes.map(unverified).collect::<Option<_>>()?,
         };
 
         // A reader's last topic can cross the limit. A broker with older metadata keeps the topics
@@ -74,6 +91,42 @@ impl Position {
             offsets.resize(index + 1, None);
         }
         offsets[index] = next;
+    }
+
+    /// Returns a time after which none of the records that the reader has passed was appended.
+    pub fn written_ms(&self, at: TopicPartition) -> Option<i64> {
+        let earlier = self.unverified_ms.get(&(short_id(at.topic), at.partition));
+        earlier.copied().or(self.written_ms)
+    }
+
+    /// Sets the position's time, or removes it. The `unverified` partitions keep the time they have.
+    pub fn stamp(&mut self, now_ms: Option<i64>, unverified: &[TopicPartition]) {
+        let kept = unverified.iter().filter_map(|at| {
+            let ms = now_ms.and(self.written_ms(*at))?;
+            Some(((short_id(at.topic), at.partition), ms))
+        });
+        self.unverified_ms = kept.collect();
+        self.written_ms = now_ms;
+    }
+
+    /// Returns whether the position was written at or before `ms`.
+    pub fn predates(&self, ms: i64) -> bool {
+        self.written_ms.is_some_and(|written_ms| written_ms <= ms)
+    }
+
+    /// Stops relying on the position's version, which may be one that a restore has undone.
+    pub fn forget_version(&mut self) {
+        self.version = 0;
+    }
+
+    /// Drops the partitions from `count` on, which a restore has undone. Returns whether the reader
+    /// had passed records in them.
+    pub fn drop_partitions(&mut self, topic: TopicId, count: u32) -> bool {
+        let Some(offsets) = self.topics.get_mut(&short_id(topic)) else {
+            return false;
+        };
+        let undone = offsets.split_off(offsets.len().min(count as usize));
+        undone.iter().any(|next| *next > Some(0))
     }
 
     /// Returns whether the reader has passed records of a source that its promoted mirror lacks.
@@ -142,6 +195,13 @@ impl fmt::Display for Position {
                 }
             }
         }
+
+        if let Some(ms) = self.written_ms {
+            write!(f, "~{ms}")?;
+        }
+        for ((id, partition), ms) in &self.unverified_ms {
+            write!(f, "~{id:x}.{partition}.{ms}")?;
+        }
         Ok(())
     }
 }
@@ -166,6 +226,23 @@ mod tests {
             [(A, 0), (A, 1), (A, 2), (B, 0)].map(|(topic, number)| position.start(topic, number)),
             [Resume::Unresolved, Resume::At(42), Resume::New, Resume::New]
         );
+    }
+
+    #[test]
+    fn an_unverified_partition_keeps_its_time() {
+        let [first, second] = [0, 1].map(|partition| TopicPartition {
+            topic: A,
+            partition,
+        });
+        let mut position = Position::parse("7_a-1.2~50").unwrap();
+        position.stamp(Some(60), &[second]);
+        position.stamp(Some(70), &[second]);
+        assert_eq!(position.to_string(), "7_a-1.2~70~a.1.50");
+
+        let parsed = Position::parse("7_a-1.2~70~a.1.50").unwrap();
+        assert_eq!(parsed.written_ms(first), Some(70));
+        assert_eq!(parsed.written_ms(second), Some(50));
+        assert_eq!(Position::parse("7_a-1.2~"), None);
     }
 
     #[test]

@@ -25,7 +25,7 @@ use pubsub_core::wire::admin::{
 };
 use pubsub_core::wire::error::ProblemCode;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -261,8 +261,8 @@ impl Brokers {
     }
 }
 
-/// Returns (topic, group, lag) for each partition whose lag is known. An unknown lag is omitted
-/// instead of being reported as zero, because zero means that the group has read all records.
+/// Returns (topic, group, lag) for each partition of the topics in which the lag is known. One
+/// unknown partition omits its topic, because zero would mean that the group has read all records.
 fn known_lags(answer: Result<GroupStatus, CallError>) -> Vec<(String, String, i64)> {
     // A failed request means that the group was just deleted or that its coordinator is
     // unavailable. Skip only this group, because other groups are unaffected.
@@ -276,9 +276,12 @@ fn known_lags(answer: Result<GroupStatus, CallError>) -> Vec<(String, String, i6
         return Vec::new();
     };
     let lag = |lag: Option<u64>| lag.and_then(|lag| i64::try_from(lag).ok());
+    let unknown = partitions.iter().filter(|at| at.lag.is_none());
+    let unknown: BTreeSet<&String> = unknown.map(|at| &at.topic).collect();
     let known = partitions
-        .into_iter()
-        .filter_map(|at| Some((at.topic, group_id.clone(), lag(at.lag)?)));
+        .iter()
+        .filter(|at| !unknown.contains(&at.topic))
+        .filter_map(|at| Some((at.topic.clone(), group_id.clone(), lag(at.lag)?)));
     known.collect()
 }
 
@@ -551,8 +554,8 @@ mod tests {
         };
         let partitions = [
             partition("a", 0, Some(4)),
-            partition("a", 1, None),
-            partition("b", 0, None),
+            partition("b", 0, Some(0)),
+            partition("b", 1, None),
         ];
         let group = json!({"group_id": "one", "members": [], "partitions": partitions});
         let answers = [Err(away), Ok(serde_json::from_value(group).unwrap())];

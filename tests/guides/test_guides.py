@@ -150,7 +150,7 @@ def test_the_readme_reads_one_record_in_three_ways(reader):
     for command in ["pubsub publish", "kcat", "pubsub work"]:
         reader.run(command)
     events = reader.start("curl -N", "event: record\n").stdout
-    assert events.readline().startswith("id: 0:0@")
+    assert events.readline().startswith("id: pA@")
     assert events.readline().endswith('"key":null,"value":{"item":"tea"},"headers":{}}\n')
 
 

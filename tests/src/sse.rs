@@ -3,6 +3,7 @@
 
 use crate::http::{Content, Http};
 use anyhow::{Context, bail};
+use pubsub_core::group::stream::EventId;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -15,6 +16,11 @@ pub struct Event {
     pub id: String,
     /// The event's `data:` field, parsed as JSON.
     pub data: Value,
+}
+
+/// Returns the offset that a stream of one topic sends next in `partition`, if it resumes from `id`.
+pub fn next_offset(id: &str, partition: u32) -> Option<u64> {
+    EventId::parse(id)?.next_offsets().get(&partition).copied()
 }
 
 /// An open stream of server-sent events.

@@ -2,6 +2,7 @@
 
 use crate::ids::{BrokerId, ConsumerId, GroupId, LeaderEpoch, Offset, TopicId};
 pub use crate::partitioner::partition_of_key;
+use crate::wire::gap::Gap;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
@@ -241,10 +242,28 @@ pub struct Position {
     pub next_offset: Offset,
     /// The group's committed offset (−1: none).
     pub committed: i64,
-    /// Records below this offset are committed and can be read.
-    pub high_watermark: Offset,
-    /// `high_watermark − next_offset`.
-    pub lag: u64,
+    /// Records below this offset are committed and can be read. Null if the partition is unavailable.
+    pub high_watermark: Option<Offset>,
+    /// `high_watermark − next_offset`. Null if the partition is unavailable.
+    pub lag: Option<u64>,
+}
+
+impl Position {
+    /// Returns a consumer's progress, with the lag that follows from it.
+    pub fn new(
+        partition: u32,
+        next_offset: Offset,
+        committed: i64,
+        high_watermark: Option<Offset>,
+    ) -> Self {
+        Self {
+            partition,
+            next_offset,
+            committed,
+            high_watermark,
+            lag: high_watermark.map(|end| end.saturating_sub(next_offset)),
+        }
+    }
 }
 
 /// Response to `GET /poll` and `GET /topics/{topic}/records`.
@@ -252,25 +271,33 @@ pub struct Position {
 /// The top-level numbers describe the partition that was read, or the lowest one if there are several.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
 pub struct Polled {
     /// The topic.
     pub topic: String,
+    /// The topic's unique id, which changes if the topic is deleted and recreated. Send it with commits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<uuid::Uuid>))]
+    pub topic_id: Option<TopicId>,
     /// In order of offset within each partition.
     pub records: Vec<ReadRecord>,
     /// The next offset to read.
     pub next_offset: Offset,
     /// The group's committed offset (−1: none).
     pub committed: i64,
-    /// Records below this offset are committed and can be read.
-    pub high_watermark: Offset,
-    /// `high_watermark − next_offset`.
-    pub lag: u64,
+    /// Records below this offset are committed and can be read. Null if the partition is unavailable.
+    pub high_watermark: Option<Offset>,
+    /// `high_watermark − next_offset`. Null if the partition is unavailable.
+    pub lag: Option<u64>,
     /// The responding broker.
     #[cfg_attr(feature = "openapi", schema(value_type = u32))]
     pub replica_id: BrokerId,
-    /// Every partition that was read.
+    /// Every partition that the request covers, including those that are unavailable.
     #[serde(default)]
     pub partitions: Vec<Position>,
+    /// What a poll has skipped, because it was deleted before the consumer reached it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gaps: Vec<Gap>,
 }
 
 /// `event: control` of a stream: how far its reader is.
@@ -281,8 +308,8 @@ pub struct StreamStanding {
     pub topic: String,
     /// Of a group's member: as in [`Subscribed`]; else 0.
     pub member_epoch: u64,
-    /// Records of all partitions that the reader was not sent yet.
-    pub lag: u64,
+    /// Records of all partitions that the reader was not sent yet. Null if a partition is unavailable.
+    pub lag: Option<u64>,
     /// Every partition that it reads.
     pub partitions: Vec<Position>,
 }
@@ -299,7 +326,7 @@ pub struct StreamRebalance {
     pub partitions: Vec<StreamPartition>,
     /// Those of them that are new.
     pub gained: Vec<u32>,
-    /// What it reads no more. With `commit=manual` it can be committed for about three seconds more.
+    /// What it reads no more. It can be committed for about three seconds more.
     pub lost: Vec<u32>,
 }
 

@@ -12,6 +12,7 @@
 
 use crate::ids::{BrokerId, ConsumerId, GroupId, Offset, TopicId};
 use crate::wire::client::{CommitRequest, Encoding, Position, ReadRecord, flat_record};
+use crate::wire::gap::Gap;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -37,6 +38,9 @@ pub struct PolledTopics {
     /// Which matching topics are not read, because there are too many.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// Where the reader may have missed records.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gaps: Vec<Gap>,
 }
 
 /// A record and the name of its topic.

@@ -19,6 +19,7 @@ pub use requests::{AckBody, TakeBody};
 pub use settings::{SelectorStatus, WorkSettings, WorkStatus};
 
 use super::client::{Encoding, ReadRecord, flat_record};
+use super::gap::Gap;
 use crate::ids::{BrokerId, Offset};
 use crate::work::WaitingFor;
 use serde::{Deserialize, Serialize};
@@ -59,6 +60,9 @@ pub struct Taken {
     /// If the response has no records, the reason why.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting_for: Option<WaitingFor>,
+    /// Jobs that retention or a purge deleted before they were finished. Only one worker is told.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gaps: Vec<Gap>,
     /// The responding broker.
     #[cfg_attr(feature = "openapi", schema(value_type = u32))]
     pub replica_id: BrokerId,

@@ -19,6 +19,11 @@ pub(crate) struct Losses {
 }
 
 impl Losses {
+    /// Returns the time before which all volumes may have been restored.
+    pub(crate) fn joined_ms(&self) -> i64 {
+        self.joined_ms
+    }
+
     /// Returns the time since which a topic has lost nothing.
     pub(crate) fn last_ms(&self, topic: TopicId) -> i64 {
         let election_ms = self.unclean_elections_ms.get(&topic);

@@ -49,7 +49,9 @@ fn outcome(result: Result<(), Refused>) -> Code {
 fn code_of(error: &GroupError) -> Code {
     match error {
         GroupError::Busy | GroupError::Full => Code::GroupMaxSizeReached,
-        GroupError::Fenced | GroupError::Truncated => Code::IllegalGeneration,
+        GroupError::Fenced | GroupError::Truncated | GroupError::Recreated => {
+            Code::IllegalGeneration
+        }
         GroupError::TakenOver => Code::FencedInstanceId,
         // Apache Kafka also returns `GroupIdNotFound` for a group of a different type.
         GroupError::NotFound | GroupError::ConsumerGroup => Code::GroupIdNotFound,

@@ -42,7 +42,9 @@ impl MirrorMetrics {
                 topic: topic.to_owned(),
             };
             self.snapshot_age.show(&label, copy.snapshot_age_ms / 1_000);
-            self.lag.show(&label, copy.lag_records);
+            if let Some(lag) = copy.known_lag() {
+                self.lag.show(&label, lag);
+            }
             self.expired.show(&label, copy.expired_records);
         }
     }

@@ -377,6 +377,12 @@ pub(crate) fn group(error: &GroupError) -> ServiceError {
             );
             ServiceError::new(ProblemCode::OutcomeUnknown, detail)
         }
+        GroupError::Recreated => ServiceError::new(
+            ProblemCode::TopicNotFound,
+            format!(
+                "{text}, so nothing was committed; poll or subscribe first, or send the topic_id"
+            ),
+        ),
         GroupError::NotFound => ServiceError::new(ProblemCode::GroupNotFound, text),
         GroupError::NotEmpty => ServiceError::new(
             ProblemCode::GroupNotEmpty,

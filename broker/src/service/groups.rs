@@ -13,7 +13,9 @@ use crate::service::error::{ServiceError, ServiceResult, group as group_error, p
 use crate::service::groups::coordinator::coordinator_deadline;
 use crate::service::queue::dead_letters::work_status;
 use crate::service::read::offsets::end_of;
-use crate::service::read::reader::{Identity, Joining, ReaderSession, Rewind, instance, reader};
+use crate::service::read::reader::{
+    Committing, Identity, Joining, ReaderSession, instance, reader,
+};
 use crate::service::topics::Topic;
 use pubsub_core::control::image::{Image, TopicEntry};
 use pubsub_core::group::{GroupError, Held, Joined, Reader, requests};
@@ -144,7 +146,8 @@ pub(crate) async fn unsubscribe(
     })
 }
 
-/// Commits an offset. If `topic_id` is given, the topic must have that id.
+/// Commits an offset. If `topic_id` is given, the topic must have that id. Otherwise the consumer
+/// must have read it, if it was recreated.
 pub(crate) async fn commit(
     service: &Service,
     cx: &Context,
@@ -178,9 +181,14 @@ pub(crate) async fn commit(
         instance,
         member_epoch: request.member_epoch,
     };
+    let how = if topic_id.is_none() && service.image().await?.is_recreated(topic.id) {
+        Committing::Ambiguous
+    } else {
+        Committing::Explicit
+    };
     let until = coordinator_deadline();
     let committed = ReaderSession::new(service, cx, &who)
-        .commit(tp, offset, who.member_epoch, Rewind::Allowed, until)
+        .commit(tp, offset, who.member_epoch, how, until)
         .await?;
 
     Ok(Committed {
@@ -363,6 +371,7 @@ pub(crate) async fn describe(
             next_offset: behind(committed),
             high_watermark: ends.map(|ends| ends.high_watermark),
             lag,
+            missed: ends.and_then(|ends| description.missed(&standing, ends)),
             consumer_id: reads.map(|member| member.consumer.to_string()),
             stuck: description.is_stuck(tp, &standing, lag),
         })

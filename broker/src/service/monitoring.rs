@@ -16,6 +16,7 @@ use gauges::{show_lags, show_state};
 use prometheus_client::metrics::gauge::Gauge;
 use pubsub_core::access::GRANTS_MAX;
 use pubsub_core::control::Status;
+use pubsub_core::feature::Feature;
 use pubsub_core::group::{Listed, requests};
 use pubsub_core::health::assessment::Assessment;
 use pubsub_core::ids::{BrokerId, GroupId, TopicName};
@@ -67,8 +68,8 @@ pub(crate) struct GroupLag {
     group_id: String,
     /// The topic.
     topic: String,
-    /// Records that the group has not processed.
-    lag: u64,
+    /// Records that the group has not processed. Null while a partition is unavailable.
+    lag: Option<u64>,
 }
 
 /// Access to monitoring data. The data names every topic and group, so it is only for callers who
@@ -266,13 +267,20 @@ impl Operation for request::Load {
         let store = inner.store.stats();
         let coordinated = inner.groups.coordinated();
         let lags = service.broker.lags();
-        let shown = lags
-            .iter()
-            .filter(|lag| lag.records > 0 && coordinated.contains(&lag.coordinated_in));
+        // Brokers before 0.6.0 cannot parse an unknown lag.
+        let shows_unknown = service.all_support(Feature::Release0_6);
+        let shown = lags.iter().filter(|lag| {
+            let is_shown = if lag.complete {
+                lag.records > 0
+            } else {
+                shows_unknown
+            };
+            is_shown && coordinated.contains(&lag.coordinated_in)
+        });
         let lags = shown.take(LAGS_SHOWN_MAX).map(|lag| GroupLag {
             group_id: lag.group.to_string(),
             topic: lag.topic.to_string(),
-            lag: lag.records,
+            lag: lag.complete.then_some(lag.records),
         });
         Ok(Load {
             uptime_ms: u64::try_from(inner.started.elapsed().as_millis()).unwrap_or(u64::MAX),

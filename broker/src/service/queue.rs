@@ -31,6 +31,7 @@ use pubsub_core::limits::{
 };
 use pubsub_core::quota::Rate;
 use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::wire::gap::Gap;
 use pubsub_core::wire::work::{AckBody, Acked, TakeBody};
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -62,6 +63,7 @@ pub(crate) struct Delivery {
     /// Whether the request had a selector instead of one topic.
     pub(crate) is_selected: bool,
     pub(crate) warnings: Vec<String>,
+    pub(crate) gaps: Vec<Gap>,
 }
 
 /// Applies acknowledgements, then waits for jobs.
@@ -129,6 +131,7 @@ pub(crate) async fn take(
             lease: Lease::default(),
             is_selected: false,
             warnings: vec![],
+            gaps: vec![],
         });
     }
 
@@ -395,6 +398,7 @@ impl Taking {
         respond: &oneshot::Sender<ServiceResult<Delivery>>,
     ) -> ServiceResult<Delivery> {
         let mut refused = Vec::new();
+        let mut gaps = Vec::new();
         loop {
             // Send the worker's acknowledgements (`verdicts`) only with the first request to the
             // coordinator. Later iterations send an empty set.
@@ -412,6 +416,7 @@ impl Taking {
             )
             .await?;
             refused.append(&mut worked.refused);
+            gaps.extend(self.gaps(&worked));
 
             let ReadJobs {
                 jobs,
@@ -443,8 +448,19 @@ impl Taking {
                 lease,
                 is_selected: false,
                 warnings: vec![],
+                gaps,
             });
         }
+    }
+
+    /// Returns the expired jobs as gaps. In a compacted topic they are superseded, and not missed.
+    fn gaps(&self, worked: &Worked) -> Vec<Gap> {
+        if self.topic.entry.config.compact {
+            return Vec::new();
+        }
+        let name = self.topic.name.as_str();
+        let gap = |&(partition, count): &(u32, u64)| Gap::deleted(name, partition, count);
+        worked.expired.iter().map(gap).collect()
     }
 
     /// Reads the records of reserved jobs, and reports the jobs that cannot be delivered to the

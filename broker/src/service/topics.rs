@@ -17,6 +17,7 @@ use pubsub_core::feature::Feature;
 use pubsub_core::ids::{At, BrokerId, TopicId, TopicName, TopicPartition};
 use pubsub_core::peer::request::{Describe, ImageVersion};
 use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::wire::gap::{Gap, GapReason};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -36,6 +37,11 @@ pub(crate) struct Topic {
 }
 
 impl Topic {
+    /// Returns a gap of unknown size in this topic.
+    pub(crate) fn gap(&self, reason: GapReason) -> Gap {
+        Gap::new(Some(self.name.to_string()), reason)
+    }
+
     /// Finds a topic in an image by its name.
     fn named(image: &Image, name: &TopicName) -> Option<Self> {
         let (id, entry) = image.topic_by_name(name)?;

@@ -97,8 +97,10 @@ fn lags(
         for (group, places) in groups {
             let places: Vec<_> = places.iter().collect();
             for of_topic in places.chunk_by(|(one, _), (next, _)| one.topic == next.topic) {
-                let known = of_topic.iter().find(|(at, _)| ends.contains_key(at));
-                let Some(entry) = known.and_then(|(at, _)| image.topics.get(&at.topic)) else {
+                let Some(entry) = of_topic
+                    .first()
+                    .and_then(|(at, _)| image.topics.get(&at.topic))
+                else {
                     continue;
                 };
                 let group = group.clone();

@@ -58,7 +58,7 @@ impl Replica {
     /// page advanced the read position.
     pub(super) fn extend(&mut self, page: Polled) -> bool {
         let before = self.next;
-        self.high_watermark = self.high_watermark.max(page.high_watermark);
+        self.high_watermark = self.high_watermark.max(page.high_watermark.unwrap_or(0));
         let last = page.records.last().map_or(0, |record| record.offset + 1);
         self.next = self.next.max(page.next_offset).max(last);
         self.records.extend(page.records);

@@ -92,7 +92,7 @@ fn mirror_table(listing: &Listing) -> String {
             mode.to_owned(),
             or_dash(copy.map(last_snapshot)),
             or_dash(copy.map(|copy| ago(copy.contact_age_ms))),
-            or_dash(copy.and_then(known_lag)),
+            or_dash(copy.and_then(CopyStatus::known_lag)),
             or_dash(copy.map(|copy| copy.expired_records)),
             or_dash(copy.and_then(|copy| copy.problem.as_ref())),
         ]);
@@ -111,11 +111,6 @@ fn was_forced(topic: &ListedTopic) -> bool {
     topic.mirror.mode == Mode::Writable
         && topic.mirror.predecessor.is_none()
         && topic.copied_ends.is_empty()
-}
-
-/// Returns the lag, unless the worker's last report had none.
-fn known_lag(copy: &CopyStatus) -> Option<u64> {
-    (copy.contact_age_ms <= copy.report_age_ms).then_some(copy.lag_records)
 }
 
 pub(super) fn last_snapshot(copy: &CopyStatus) -> String {

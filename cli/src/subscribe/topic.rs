@@ -153,7 +153,7 @@ impl Run<'_, '_> {
             match (self.out.left, lag) {
                 // The final commit follows, and its failure is the command's.
                 (0, _) => {}
-                (_, 0) => self.out.commit().await,
+                (_, Some(0) | None) => self.out.commit().await,
                 _ => self.out.commit_if_due().await,
             }
         }
@@ -270,9 +270,13 @@ impl Run<'_, '_> {
         !partitions.is_empty() && partitions.iter().all(read)
     }
 
-    /// Reports that a poll was retried. With `--show-idle`, also reports a poll that returned no
-    /// records.
+    /// Reports gaps, and that a poll was retried. With `--show-idle`, also reports a poll that
+    /// returned no records.
     fn tell(&self, batch: &Batch) {
+        // `--last` starts before the oldest record if fewer are left.
+        if self.newest.is_none() {
+            self.args.warn_of_gaps(&batch.gaps);
+        }
         if batch.retries > 0 {
             self.args.warn(&format!(
                 "poll failed {} time(s); reading from {} now",

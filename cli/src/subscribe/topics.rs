@@ -124,6 +124,7 @@ impl Run<'_> {
             };
             out.source.delivered = 0;
             self.report(&polled.topics);
+            self.args.warn_of_gaps(&polled.gaps);
             self.report_omitted(&polled.warnings)?;
             if polled.records.is_empty() && self.args.show_idle {
                 say("[idle] no records");
@@ -224,7 +225,9 @@ impl Run<'_> {
             is_at_end &= topic.error.is_none();
             for progress in &topic.partitions {
                 let end = self.ends.entry((topic.topic_id, progress.partition));
-                is_at_end &= progress.next_offset >= *end.or_insert(progress.high_watermark);
+                is_at_end &= progress
+                    .high_watermark
+                    .is_some_and(|first| progress.next_offset >= *end.or_insert(first));
             }
         }
         is_at_end

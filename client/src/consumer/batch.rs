@@ -3,6 +3,7 @@
 use crate::transport::Answer;
 use pubsub_api::ids::{BrokerId, Offset};
 use pubsub_api::wire::client::{Polled, ReadRecord};
+use pubsub_api::wire::gap::Gap;
 
 /// The result of one poll.
 #[derive(Clone, Debug, Default)]
@@ -16,8 +17,11 @@ pub struct Batch {
     pub replica: Option<BrokerId>,
     /// The address of the broker that received the request.
     pub broker: String,
-    /// The number of readable records in the partition that have not been read yet.
-    pub lag: u64,
+    /// The number of readable records in the partition that have not been read yet. `None` if
+    /// no partition was read.
+    pub lag: Option<u64>,
+    /// What the consumer has missed before these records. Each gap is also logged as a warning.
+    pub gaps: Vec<Gap>,
     /// The offset of the next record to read from the partition.
     pub next_offset: Offset,
     /// The group's committed offset as known to the broker, or −1 if there is none.
@@ -35,10 +39,20 @@ impl Batch {
             partition: Some(partition),
             replica: Some(polled.replica_id),
             broker: answer.broker.clone(),
-            lag: polled.high_watermark.saturating_sub(polled.next_offset),
+            lag: polled
+                .high_watermark
+                .map(|end| end.saturating_sub(polled.next_offset)),
+            gaps: polled.gaps,
             next_offset: polled.next_offset,
             committed: polled.committed,
             retries: answer.retries,
         }
+    }
+}
+
+/// Logs gaps, for a program that does not look at them.
+pub(super) fn log_gaps(gaps: &[Gap]) {
+    for gap in gaps {
+        tracing::warn!("the reader {gap}");
     }
 }

@@ -108,6 +108,11 @@ impl Places {
         }
     }
 
+    /// Returns the id of the topic to which the positions belong.
+    pub(super) fn topic(&self) -> Option<TopicId> {
+        self.topic
+    }
+
     /// Records the topic's id. Returns true if the id has changed, which means that the topic was
     /// deleted and recreated. In that case all positions are discarded. The configured start
     /// position is discarded too, because every record of the new topic was published after this

@@ -2,7 +2,7 @@
 
 use super::ConsumerConfig;
 use crate::transport::Request;
-use pubsub_api::ids::{ConsumerId, GroupId, InvalidName, Offset};
+use pubsub_api::ids::{ConsumerId, GroupId, InvalidName, Offset, TopicId};
 use pubsub_api::wire::client::{
     CommitRequest, SubscribeRequest, Subscribed, SubscribedPartition, UnsubscribeRequest,
 };
@@ -111,8 +111,8 @@ impl Reader {
 
     /// Builds the request that commits `offset` as the last processed record of a partition. An
     /// offset of −1 means that no record has been processed.
-    pub(super) fn commit(&self, partition: u32, offset: i64) -> Request {
-        Request::new(Method::POST, "/commit").json(&CommitRequest {
+    pub(super) fn commit(&self, topic: Option<TopicId>, partition: u32, offset: i64) -> Request {
+        let commit = CommitRequest {
             topic: self.topic.clone(),
             partition: Some(partition),
             offset: Some(offset),
@@ -121,7 +121,12 @@ impl Reader {
             consumer_id: self.consumer.clone(),
             member_epoch: self.member_epoch,
             instance: self.instance.clone(),
-        })
+        };
+        let request = Request::new(Method::POST, "/commit");
+        match topic {
+            Some(id) => request.json(&TopicCommit::new(id, commit)),
+            None => request.json(&commit),
+        }
     }
 
     /// Builds the request that leaves the group. Returns `None` if there is no group.

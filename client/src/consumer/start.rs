@@ -37,7 +37,10 @@ pub(super) async fn find(
     Ok(match beginning {
         Beginning::Kept => None,
         Beginning::At(offset) => Some(offset),
-        Beginning::Latest => Some(first_of("latest").await?.high_watermark),
+        Beginning::Latest => {
+            let polled = first_of("latest").await?;
+            Some(polled.high_watermark.unwrap_or(polled.next_offset))
+        }
         Beginning::Since(ms) => {
             let polled = first_of(&format!("timestamp:{ms}")).await?;
             Some(

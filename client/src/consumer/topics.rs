@@ -1,5 +1,6 @@
 //! The consumer of all topics that a selector matches.
 
+use super::batch::log_gaps;
 use super::heartbeat::Heartbeat;
 use super::reader::Reader;
 use super::{ConsumeError, ConsumerConfig};
@@ -89,7 +90,8 @@ impl TopicsConsumer {
     ///
     /// If a broker fails, the consumer continues with another one, without gaps or duplicates. A
     /// topic that cannot be read has an `error` in [`PolledTopics::topics`]. If too many topics
-    /// match, [`PolledTopics::warnings`] says which are left out.
+    /// match, [`PolledTopics::warnings`] says which are left out. [`PolledTopics::gaps`] says where
+    /// records may be missing; each gap is also logged as a warning.
     ///
     /// # Errors
     /// See [`ConsumeError`]. The position is kept.
@@ -102,6 +104,7 @@ impl TopicsConsumer {
             None => self.request(self.config.wait).await?,
         };
 
+        log_gaps(&polled.gaps);
         self.mark_processed(usize::MAX);
         self.processed = 0;
         self.topics.clear();

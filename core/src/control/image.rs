@@ -382,6 +382,12 @@ impl Image {
         self.topics.named(name)
     }
 
+    /// Returns whether a topic has replaced one of the same name.
+    pub fn is_recreated(&self, topic: TopicId) -> bool {
+        let topic = self.topics.get(&topic);
+        topic.is_some_and(|topic| self.deletions.contains(&topic.name))
+    }
+
     /// Returns whether a topic has replaced one of the same name since a Kafka producer got its id.
     pub fn was_recreated_since(&self, producer_id: u64, topic: TopicId) -> bool {
         let topic = self.topics.get(&topic);

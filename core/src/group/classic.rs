@@ -368,6 +368,7 @@ impl Members {
                         offset: next.saturating_sub(1).max(-1),
                         member_epoch,
                         again: false,
+                        needs_join: false,
                         instance: instance.clone().flatten(),
                         annotation: annotations.get(index).cloned(),
                         transaction: *transaction,

@@ -42,6 +42,7 @@ mod modes;
 mod patterns;
 mod pending;
 mod places;
+mod recreated;
 mod redrive;
 mod replay;
 mod round;
@@ -209,6 +210,7 @@ pub struct Groups {
     expiry: Expiry,
     emptied: Emptied,
     losses: FollowedLosses,
+    recreated_joins: recreated::RecreatedJoins,
 
     /// The newest cluster metadata that this coordinator has received.
     image: Option<Arc<Image>>,

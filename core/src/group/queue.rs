@@ -218,6 +218,8 @@ pub(super) struct Queue {
     /// Counters of redelivered, dead-lettered, expired and skipped records. The counts of skipped
     /// records survive a change of coordinator. The other counts restart at 0.
     counted: OpenRecords,
+    /// How many of the expired jobs a worker has been told of.
+    reported_expired: u64,
     history: Option<History>,
     /// The redriven copies that wait for their replayed original, by the offsets of the original
     /// and of the copy.
@@ -319,6 +321,12 @@ impl Queue {
             finished_end: self.done.last().map_or(0, |(_, end)| *end),
             ..self.counted
         }
+    }
+
+    /// Returns how many jobs have expired since the last call.
+    pub(super) fn take_expired(&mut self) -> u64 {
+        let expired = self.counted.expired;
+        expired - std::mem::replace(&mut self.reported_expired, expired)
     }
 
     fn waiting(&self) -> usize {

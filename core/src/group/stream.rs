@@ -1,24 +1,19 @@
-//! The state of a streaming reader: its partitions, its read offsets, and which records count as
-//! processed.
+//! The state of a streaming reader: its partitions, its read offsets, and what it has confirmed.
 //!
-//! Events are sent in chunks. The connection requests the next chunk once it has accepted the
-//! previous one, but that does not prove that the client received it. The only proof is the event
-//! id that the client sends when it reconnects. So automatic commits wait until a *later* chunk has
-//! been accepted, which shows that the connection outlived the record. Only then does the record
-//! count as processed.
+//! Sending a record proves nothing about its processing, so a stream commits only its start offset
+//! and the event id with which its client reconnects.
 //!
 //! A client that reconnects normally resumes after its last event, regardless of the committed
 //! offset. If another consumer has committed an offset meanwhile, the stream resumes after that
 //! offset instead.
 //!
-//! When a partition is being revoked, the stream stops reading it immediately. The stream then
-//! notifies the client, and commits the records that it has sent. The next request to the
-//! coordinator releases the partition.
+//! When a partition is being revoked, the stream stops reading it immediately, and notifies the
+//! client. The next renewal releases the partition, so that the client has time to commit.
 
 mod event_id;
 pub mod order;
 
-pub use event_id::{EventId, IdForm, append_time, packed_id};
+pub use event_id::{EventId, append_time, packed_id};
 
 use super::Held;
 use crate::ids::{Offset, TopicId};
@@ -28,9 +23,9 @@ use std::collections::BTreeMap;
 /// How a stream's offsets are committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Commits {
-    /// The stream commits the records that it has sent to the client.
+    /// The id from which the client resumes is committed. It may also send separate requests.
     Auto,
-    /// The client commits with separate requests.
+    /// The client commits only with separate requests.
     Manual,
     /// Nothing is committed, because the reader has no stored offsets.
     Never,
@@ -65,17 +60,13 @@ struct Position {
     /// determined.
     next: Option<Offset>,
     committed: i64,
-    /// Whether the start offset must be committed even though no record was processed.
-    keep: bool,
+    /// The start offset or the confirmed offset that the stream has yet to commit.
+    due: Option<i64>,
     /// The offset of the last received record, as the client reported when it reconnected. It does
     /// not count as processed until the partition is known to contain that record.
     claimed: Option<i64>,
-    /// The last record that counts as processed. It may not be committed yet.
-    finished: i64,
-    /// `taken` is the offset of the last record in the chunks of events that the connection has
-    /// accepted. `written` is the offset of the last record in the chunk that is being written.
-    taken: i64,
-    written: i64,
+    /// Whether the stream continues at the committed offset that the next join reports.
+    awaits_commit: bool,
     /// Set if the partition is being revoked. The value is whether the client has been notified.
     leaving: Option<bool>,
     /// Whether the reader wants the oldest record that is left, and has not learned its offset yet.
@@ -158,20 +149,6 @@ impl Stream {
         })
     }
 
-    /// Returns whether the stream is ready to release a partition that another member is waiting
-    /// for. If so, the caller must send the result of [`Self::held`] to the coordinator
-    /// immediately.
-    ///
-    /// With manual commits, this is always `false`. The partition is then released at the next
-    /// regular membership renewal, so that the client has time to commit.
-    pub fn is_giving_up(&self) -> bool {
-        self.commits != Commits::Manual
-            && self
-                .places
-                .values()
-                .any(|place| place.leaving == Some(true))
-    }
-
     /// Applies the coordinator's response to a join.
     pub fn joined(&mut self, member_epoch: u64, standings: &[Readable]) -> Rebalanced {
         self.member_epoch = Some(member_epoch);
@@ -192,8 +169,13 @@ impl Stream {
                     if place.leaving.take().is_some() {
                         change.gained.push(standing.partition);
                     }
-                    place.committed = place.committed.max(standing.committed);
-                    place.keep &= !standing.is_set;
+                    place.committed = standing.committed;
+                    place
+                        .due
+                        .take_if(|due| standing.is_set && *due <= standing.committed);
+                    if std::mem::take(&mut place.awaits_commit) {
+                        place.next = standing.is_set.then(|| behind(standing.committed));
+                    }
                 }
                 None => {
                     let place = self.begin_place(standing);
@@ -215,19 +197,16 @@ impl Stream {
             .map(behind)
             .or(standing.is_set.then(|| behind(committed)));
         let claimed = has.filter(|_| self.commits == Commits::Auto);
-        let finished = committed;
         // If the stream starts at the first record and the group has no committed offset, commit
         // the start offset. Otherwise a member that takes over the partition would not know that it
         // must start at the first record.
-        let keep = has == Some(-1) && !standing.is_set && self.commits != Commits::Never;
+        let due = has.filter(|last| *last == -1 && !standing.is_set);
         Position {
             next,
             committed,
-            keep,
+            due,
             claimed,
-            finished,
-            taken: -1,
-            written: -1,
+            awaits_commit: false,
             leaving: None,
             awaits_log_start: false,
             is_resumed: next > Some(0),
@@ -237,10 +216,9 @@ impl Stream {
     /// Returns the partitions for which the caller must still choose a start offset, because they
     /// have no committed offset.
     pub fn unplaced(&self) -> Vec<u32> {
-        let missing = self
-            .places
-            .iter()
-            .filter(|(_, place)| place.next.is_none() && place.leaving.is_none());
+        let missing = self.places.iter().filter(|(_, place)| {
+            place.next.is_none() && place.leaving.is_none() && !place.awaits_commit
+        });
         missing.map(|(partition, _)| *partition).collect()
     }
 
@@ -253,8 +231,7 @@ impl Stream {
         if let Some(place) = self.places.get_mut(&partition) {
             place.next = Some(from);
             if keep {
-                place.keep = true;
-                place.finished = place.finished.max(before(from));
+                place.due = Some(before(from));
             }
         }
     }
@@ -276,10 +253,6 @@ impl Stream {
         let is_first = std::mem::take(&mut place.awaits_log_start);
         let has_missed = place.next < Some(log_start) && !is_first;
         place.next = place.next.max(Some(log_start));
-        if has_missed {
-            // A gap is committed like a record, or each new connection would announce it again.
-            place.written = before(log_start);
-        }
         has_missed
     }
 
@@ -288,6 +261,18 @@ impl Stream {
         if let Some(place) = self.places.get_mut(&partition) {
             place.next = Some(end);
             place.claimed = None;
+        }
+    }
+
+    /// Gives up the position in a partition whose offsets other records may now have. A committed
+    /// offset follows the log back, so the stream continues there after its next join.
+    pub fn return_to_commit(&mut self, partition: u32) {
+        self.resumed.remove(&partition);
+        if let Some(place) = self.places.get_mut(&partition) {
+            place.next = None;
+            place.due = None;
+            place.claimed = None;
+            place.awaits_commit = true;
         }
     }
 
@@ -319,7 +304,9 @@ impl Stream {
             && let Some(offset) = place.claimed.filter(|offset| behind(*offset) <= end)
         {
             place.claimed = None;
-            place.finished = place.finished.max(offset);
+            if offset > place.committed {
+                place.due = Some(offset);
+            }
         }
     }
 
@@ -327,7 +314,6 @@ impl Stream {
     pub fn sent(&mut self, partition: u32, offset: Offset) {
         if let Some(place) = self.places.get_mut(&partition) {
             place.next = Some(offset + 1);
-            place.written = before(offset + 1);
         }
     }
 
@@ -339,46 +325,32 @@ impl Stream {
         }
     }
 
-    /// Records that the connection has accepted the latest chunk of events and is ready for the
-    /// next chunk. With automatic commits, the records in all chunks before the latest now count as
-    /// processed. The client also counts as notified of any revoked partitions.
+    /// Records that the connection has accepted the latest chunk of events. The client then counts
+    /// as notified of any revoked partitions.
     pub fn taken(&mut self) {
         for place in self.places.values_mut() {
-            if self.commits == Commits::Auto {
-                place.finished = place.finished.max(place.taken);
-            }
-            place.taken = std::mem::replace(&mut place.written, -1).max(place.taken);
             if let Some(told) = &mut place.leaving {
                 *told = true;
             }
         }
     }
 
-    /// Returns the partitions and offsets that are processed but not yet committed.
+    /// Returns the partitions and offsets that the stream has to commit.
     pub fn due(&self) -> Vec<(u32, i64)> {
         if self.commits == Commits::Never {
             return vec![];
         }
-        let due = self
-            .places
-            .iter()
-            .filter(|(_, place)| place.keep || place.finished > place.committed);
-        due.map(|(partition, place)| (*partition, place.finished))
+        let places = self.places.iter();
+        places
+            .filter_map(|(partition, place)| Some((*partition, place.due?)))
             .collect()
-    }
-
-    /// Returns whether any record has been sent but does not count as processed yet, because the
-    /// connection must first accept a later chunk of events.
-    pub fn is_waiting_to_finish(&self) -> bool {
-        let open = |place: &Position| place.taken.max(place.written) > place.finished;
-        self.commits == Commits::Auto && self.places.values().any(open)
     }
 
     /// Records that `offset` was successfully committed for the partition.
     pub fn committed(&mut self, partition: u32, offset: i64) {
         if let Some(place) = self.places.get_mut(&partition) {
-            place.committed = place.committed.max(offset);
-            place.keep = false;
+            place.committed = offset;
+            place.due = None;
         }
     }
 
@@ -392,7 +364,7 @@ impl Stream {
 
     /// Writes the id of the next event, which holds the client's last offset in every partition.
     /// See [`EventId::parse`]. Writes nothing if there are no partitions.
-    pub fn write_id(&self, out: &mut String, form: IdForm) {
+    pub fn write_id(&self, out: &mut String) {
         let of = (self.topic, self.partitions);
         let read = self
             .places
@@ -402,11 +374,11 @@ impl Stream {
 
         // This runs for every delivery, so the usual case allocates nothing.
         if self.resumed.is_empty() {
-            write_id(out, form, of, read);
+            write_id(out, of, read);
         } else {
             let mut all = self.resumed.clone();
             all.extend(read);
-            write_id(out, form, of, all.into_iter());
+            write_id(out, of, all.into_iter());
         }
     }
 }

@@ -198,6 +198,9 @@ pub struct Worked {
     /// If no job was delivered, what holds back the queue's jobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocked: Option<Blocked>,
+    /// The partitions in which jobs have expired since the last report to a worker, and how many.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub expired: Vec<(u32, u64)>,
 }
 
 /// The state of a group's work queue in one topic.

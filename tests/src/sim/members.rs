@@ -391,6 +391,7 @@ impl World {
             offset,
             member_epoch: Some(member_epoch),
             again: false,
+            needs_join: false,
             instance: None,
             annotation: (member.is_subscriber || member.assigning.is_some())
                 .then(Annotation::default),

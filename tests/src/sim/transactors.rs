@@ -420,6 +420,7 @@ impl World {
                     offset: i64::try_from(index).expect("few transactions"),
                     member_epoch: None,
                     again: false,
+                    needs_join: false,
                     instance: None,
                     annotation: Some(Annotation::default()),
                     transaction: Some(InTransaction {

@@ -1,7 +1,9 @@
 //! Streams that take their records from a shared tail (F1), and the limits on streams.
 
+mod commits;
 mod gaps;
 mod history;
+mod polls;
 mod sharing;
 mod wire;
 
@@ -10,11 +12,11 @@ use pubsub_tests::cluster::await_condition::{eventually, scaled};
 use pubsub_tests::cluster::shared::{Exclusive, Shared, alone};
 use pubsub_tests::cluster::topic::Topic;
 use pubsub_tests::cluster::{Cluster, Settings};
-use pubsub_tests::http::{Content, Http};
+use pubsub_tests::http::{Answer, Content, Http};
 use pubsub_tests::kafka::Connection;
 use pubsub_tests::kafka::batch::{Record, encode};
 use pubsub_tests::kafka::transactions::{Transactor, Version};
-use pubsub_tests::sse::EventStream;
+use pubsub_tests::sse::{EventStream, next_offset};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -88,6 +90,28 @@ impl Fixture {
     async fn publish(&self, records: Vec<Value>) {
         let content = Content::json(json!({"records": records}).to_string());
         self.topic.post(1, "", content).await.unwrap().expect(200);
+    }
+
+    async fn get(&self, path: &str) -> Value {
+        let url = format!("{}{path}", self.cluster.url(1));
+        self.http.get(&url).await.unwrap().expect(200)
+    }
+
+    async fn post(&self, path: &str, body: Value) -> Answer {
+        let url = format!("{}{path}", self.cluster.url(1));
+        self.http.post_json(&url, &body).await.unwrap()
+    }
+
+    async fn poll(&self, query: &str) -> Value {
+        let query = format!("{query}&timeout_ms=0");
+        self.topic.poll(1, &query).await.unwrap().expect(200)
+    }
+
+    async fn recreate(&self) {
+        self.administer("DELETE", "", json!({})).await;
+        let create = "/admin/topics?wait=ready";
+        let topic = json!({"name": self.topic.name, "rf": 1});
+        self.post(create, topic).await.expect(200);
     }
 
     async fn read(&self, query: &str) -> Value {
@@ -205,7 +229,7 @@ async fn control_events_move_a_filtered_streams_id_past_other_records() {
     let event = tokio::time::timeout(scaled(TIMEOUT), advanced).await;
 
     let event = event.unwrap();
-    assert!(event.id.starts_with("0:4@"), "{event:?}");
+    assert_eq!(next_offset(&event.id, 0), Some(5), "{event:?}");
     assert_eq!(event.data["lag"], 0);
 }
 

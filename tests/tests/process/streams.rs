@@ -7,7 +7,7 @@ use pubsub_tests::cluster::shared::{Shared, alone};
 use pubsub_tests::cluster::topic::{Topic, unique};
 use pubsub_tests::cluster::{Cluster, Settings};
 use pubsub_tests::http::{Content, Http};
-use pubsub_tests::sse::{Event, EventStream};
+use pubsub_tests::sse::{Event, EventStream, next_offset};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -172,8 +172,7 @@ async fn a_member_goes_on_at_another_broker_without_gap_or_duplicate() {
     receive(&mut stream, &mut received, &first).await;
     let second = publish(&topic, 3, 3, 200, "b").await;
     // Kill broker 1 right after the first record of the second publish has arrived. At that point,
-    // other records may be in flight to the client, and the stream may already have committed some
-    // offsets.
+    // other records may be in flight to the client, and nothing is committed.
     received.take(&stream.next_of("record", SOON).await.unwrap());
     cluster.kill9(1);
     while let Ok(Some(event)) = stream.next(Duration::from_millis(200)).await {
@@ -191,6 +190,7 @@ async fn a_member_goes_on_at_another_broker_without_gap_or_duplicate() {
     receive(&mut stream, &mut received, &third).await;
     received.assert_each_once();
     assert_eq!(received.0.len(), 3 * 410);
+    let _confirming = open(&topic, 3, &query, &stream.last_id).await;
     wait_committed(&cluster, 3, &group, 3, 409).await;
     cluster.start_broker(1);
     cluster.wait_broker_ready(1).await;
@@ -235,7 +235,15 @@ async fn streams_of_a_group_share_partitions_and_a_standby_takes_over() {
     }
     assert!(of_one.0.keys().all(|(partition, _)| *partition == 0));
     assert!(of_two.0.keys().all(|(partition, _)| *partition == 1));
-    wait_committed(&cluster, 1, &group, 2, 19).await;
+    for (partition, name) in ["one", "two"].into_iter().enumerate() {
+        let commit = json!({
+            "topic": topic.name, "group_id": group, "consumer_id": name, "partition": partition,
+            "offset": 19,
+        });
+        let url = format!("{}/commit", cluster.url(1));
+        let committed = Http::new().post_json(&url, &commit).await;
+        committed.unwrap().expect(200);
+    }
     drop(one);
     let told = three.next_of("rebalance", TAKEN_OVER).await.unwrap();
     assert_eq!(
@@ -453,8 +461,9 @@ async fn after_a_reset_a_stream_goes_on_there_whatever_it_had_last() {
     let values = publish(&topic, 1, 1, 10, "a").await;
     let mut stream = open(&topic, 1, &query, "").await;
     receive(&mut stream, &mut Received::default(), &values).await;
-    wait_committed(&cluster, 2, &group, 1, 9).await;
     let last_id = stream.last_id.clone();
+    let stream = open(&topic, 1, &query, &last_id).await;
+    wait_committed(&cluster, 2, &group, 1, 9).await;
     drop(stream);
     let leave = json!({"topic": topic.name, "group_id": group, "consumer_id": "c"});
     Http::new()
@@ -556,7 +565,7 @@ async fn streams_have_a_bound_and_end_in_order_when_their_broker_stops() {
         while let Some(event) = stream.next(SOON).await.unwrap() {
             assert_eq!(event.kind, "control", "{event:?}");
         }
-        assert_eq!(stream.last_id.split('@').next(), Some("0:0"));
+        assert_eq!(next_offset(&stream.last_id, 0), Some(1));
         assert!(matches!(stream.retry_ms, Some(500..=505)), "{stream:?}");
     }
     cluster.start_broker(1);

@@ -126,6 +126,9 @@ pub struct GroupPartition {
     pub high_watermark: Option<Offset>,
     /// `high_watermark − next_offset`, not counting records that retention has deleted or that workers have acknowledged.
     pub lag: Option<u64>,
+    /// How many offsets after `committed` retention or a purge has deleted. Absent if none, and for a work queue, which counts them as `expired`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missed: Option<u64>,
     /// The member that reads the partition.
     pub consumer_id: Option<String>,
     /// Whether the partition has unprocessed records but no consumer, and the group is not paused.

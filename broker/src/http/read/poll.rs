@@ -19,18 +19,30 @@ use axum::response::{IntoResponse, Response};
 use http::HeaderValue;
 use pubsub_core::filter::Filter;
 use pubsub_core::group::Reader;
-use pubsub_core::ids::{BrokerId, ConsumerId, GroupId, Offset};
+use pubsub_core::ids::{BrokerId, ConsumerId, GroupId, TopicId};
 use pubsub_core::limits::{POLL_TIMEOUT_MS_MAX, POLL_WAIT_MS_MAX};
 use pubsub_core::quota::Rate;
 use pubsub_core::wire::client::{
-    HIGH_WATERMARK_HEADER, LEADER_EPOCH_HEADER, LOG_END_HEADER, Polled,
+    HIGH_WATERMARK_HEADER, LEADER_EPOCH_HEADER, LOG_END_HEADER, Polled, Position,
 };
 use pubsub_core::wire::error::Problem;
 use pubsub_core::wire::formats::Formats;
-use std::collections::BTreeMap;
+use pubsub_core::wire::gap::Gap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const TIMEOUT_MS_DEFAULT: u64 = 15_000;
+
+/// What a [`Polled`] says in addition to the pages that were read.
+#[derive(Clone, Copy)]
+pub(crate) struct About<'a> {
+    pub(crate) topic: &'a str,
+    pub(crate) topic_id: Option<TopicId>,
+    pub(crate) replica: BrokerId,
+    /// The reader's partitions. Those without a page are unavailable.
+    pub(crate) assigned: &'a [Cursor],
+    pub(crate) gaps: &'a BTreeSet<Gap>,
+}
 
 /// Returns records after the consumer's committed offset, and waits if there are none.
 #[utoipa::path(
@@ -97,7 +109,14 @@ pub(crate) async fn poll(State(app): State<App>, call: Call) -> ServiceResult<Re
     let filled = poll.run().await?;
     let topic = poll.topics.first();
     let formats = topic.map_or(requested, |it| requested.or(it.entry.config.formats()));
-    let (response, delivered) = respond(name, app.id, filled, &wanted, formats);
+    let about = About {
+        topic: name,
+        topic_id: topic.map(|it| it.id),
+        replica: app.id,
+        assigned: &poll.assignment.cursors,
+        gaps: &poll.gaps,
+    };
+    let (response, delivered) = respond(about, filled, &wanted, formats);
     if wanted.filter.is_empty() {
         app.quotas.charge(&cx, name, Rate::Read, delivered);
     }
@@ -203,8 +222,7 @@ fn from_offset(query: &mut Query<'_>) -> From {
 /// Builds the poll response directly from the stored bytes of the records. Also returns the total
 /// size of the records in the response, in bytes.
 fn respond(
-    topic: &str,
-    me: BrokerId,
+    about: About<'_>,
     filled: Filled,
     wanted: &PollOptions,
     formats: Formats,
@@ -219,12 +237,11 @@ fn respond(
     let replica = pages
         .iter()
         .map(|(_, page)| page.replica)
-        .find(|replica| *replica != me)
-        .unwrap_or(me);
+        .find(|replica| *replica != about.replica)
+        .unwrap_or(about.replica);
     let delivered = write_polled(
         &mut out,
-        topic,
-        replica,
+        About { replica, ..about },
         &pages,
         &wanted.filter,
         formats,
@@ -254,59 +271,64 @@ fn capacity(pages: &[(Cursor, Page)], (records_max, bytes_max): (u32, usize)) ->
 /// the limits. Returns the total size of the included records, in bytes.
 pub(crate) fn write_polled(
     out: &mut Vec<u8>,
-    topic: &str,
-    replica: BrokerId,
+    about: About<'_>,
     pages: &[(Cursor, Page)],
     filter: &Filter,
     formats: Formats,
     limits: (u32, usize),
 ) -> usize {
     out.extend_from_slice(b"{\"topic\":");
-    write_value(out, topic);
+    write_value(out, about.topic);
+    if let Some(id) = about.topic_id {
+        out.extend_from_slice(b",\"topic_id\":");
+        write_value(out, id);
+    }
+
     out.extend_from_slice(b",\"records\":[");
     let mut records = RecordArray::new(out, filter, limits);
-    let mut next = BTreeMap::new();
+    let mut positions = BTreeMap::new();
+    for cursor in about.assigned {
+        let unread = Position::new(cursor.at.partition, cursor.from, cursor.committed, None);
+        positions.insert(cursor.at.partition, unread);
+    }
     for (cursor, page) in pages {
         let next_offset = records.write(out, page, formats, None);
-        next.insert(
-            page.partition,
-            (next_offset, cursor.committed, page.readable_end),
-        );
+        let end = Some(page.readable_end);
+        let read = Position::new(page.partition, next_offset, cursor.committed, end);
+        positions.insert(page.partition, read);
     }
     out.push(b']');
-    let lowest = next
-        .first_key_value()
-        .map_or((0, -1, 0), |(_, standing)| *standing);
-    write_standing(out, lowest);
+
+    let positions = Vec::from_iter(positions.into_values());
+    let lowest_read = positions.iter().find(|position| position.lag.is_some());
+    let shown = lowest_read.or(positions.first()).copied();
+    write_standing(out, shown.unwrap_or(Position::new(0, 0, -1, None)));
     out.extend_from_slice(b",\"replica_id\":");
-    write_value(out, replica.0);
-    out.extend_from_slice(b",\"partitions\":[");
-    for (index, (partition, standing)) in next.into_iter().enumerate() {
-        out.extend_from_slice(if index == 0 {
-            b"{\"partition\":"
-        } else {
-            b",{\"partition\":"
-        });
-        write_value(out, partition);
-        write_standing(out, standing);
-        out.push(b'}');
-    }
-    out.extend_from_slice(b"]}");
+    write_value(out, about.replica.0);
+    out.extend_from_slice(b",\"partitions\":");
+    write_value(out, positions);
+    write_gaps(out, about.gaps);
+    out.push(b'}');
     records.delivered
 }
 
-fn write_standing(
-    out: &mut Vec<u8>,
-    (next_offset, committed, high_watermark): (Offset, i64, Offset),
-) {
+fn write_standing(out: &mut Vec<u8>, position: Position) {
     out.extend_from_slice(b",\"next_offset\":");
-    write_value(out, next_offset);
+    write_value(out, position.next_offset);
     out.extend_from_slice(b",\"committed\":");
-    write_value(out, committed);
+    write_value(out, position.committed);
     out.extend_from_slice(b",\"high_watermark\":");
-    write_value(out, high_watermark);
+    write_value(out, position.high_watermark);
     out.extend_from_slice(b",\"lag\":");
-    write_value(out, high_watermark.saturating_sub(next_offset));
+    write_value(out, position.lag);
+}
+
+/// Appends the field `gaps` to an object, unless there are none.
+pub(super) fn write_gaps(out: &mut Vec<u8>, gaps: &BTreeSet<Gap>) {
+    if !gaps.is_empty() {
+        out.extend_from_slice(b",\"gaps\":");
+        write_value(out, gaps);
+    }
 }
 
 /// Returns the HTTP response headers with the partition's high watermark, log end offset and leader
@@ -323,9 +345,21 @@ pub(crate) fn page_headers(page: &Page) -> [(&'static str, HeaderValue); 3] {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use pubsub_core::ids::{LeaderEpoch, TopicId, TopicPartition};
+    use pubsub_core::ids::{LeaderEpoch, Offset, TopicPartition};
     use pubsub_core::limits::POLL_BYTES_MAX;
     use pubsub_core::record::{BatchBuilder, FRAME_BYTES, ValueKind};
+
+    static NO_GAPS: BTreeSet<Gap> = BTreeSet::new();
+
+    fn about() -> About<'static> {
+        About {
+            topic: "t",
+            topic_id: None,
+            replica: BrokerId(2),
+            assigned: &[],
+            gaps: &NO_GAPS,
+        }
+    }
 
     fn page(
         partition: u32,
@@ -370,8 +404,7 @@ mod tests {
         let mut out = vec![];
         write_polled(
             &mut out,
-            "t",
-            BrokerId(2),
+            about(),
             pages,
             &Filter::default(),
             Formats::default(),
@@ -394,7 +427,7 @@ mod tests {
         assert_eq!(offsets(&polled), [(0, 12), (0, 13), (0, 14)]);
         assert_eq!(
             (polled.next_offset, polled.high_watermark, polled.lag),
-            (15, 15, 0)
+            (15, Some(15), Some(0))
         );
     }
 
@@ -403,7 +436,7 @@ mod tests {
         let polled = polled(&[page(0, 10, 10, 10, 20)], (3, POLL_BYTES_MAX));
         assert_eq!(
             (offsets(&polled).len(), polled.next_offset, polled.lag),
-            (3, 13, 7)
+            (3, 13, Some(7))
         );
     }
 
@@ -419,8 +452,7 @@ mod tests {
             let all = Filter::default();
             let delivered = write_polled(
                 &mut vec![],
-                "t",
-                BrokerId(2),
+                about(),
                 &pages,
                 &all,
                 Formats::default(),
@@ -454,8 +486,8 @@ mod tests {
             .iter()
             .map(|at| (at.partition, at.next_offset, at.lag))
             .collect();
-        assert_eq!(next, [(0, 4, 5), (1, 15, 0)]);
-        assert_eq!((polled.next_offset, polled.lag), (4, 5));
+        assert_eq!(next, [(0, 4, Some(5)), (1, 15, Some(0))]);
+        assert_eq!((polled.next_offset, polled.lag), (4, Some(5)));
     }
 
     #[test]

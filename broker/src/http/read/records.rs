@@ -3,7 +3,7 @@
 
 use crate::http::read::history;
 use crate::http::read::json::{Layout, write_record};
-use crate::http::read::poll::{page_headers, write_polled};
+use crate::http::read::poll::{About, page_headers, write_polled};
 use crate::http::read::stream::follow;
 use crate::http::serve::call::{accepts, header_text};
 use crate::http::serve::leased::leased;
@@ -30,6 +30,7 @@ use pubsub_core::wire::client::{
 use pubsub_core::wire::error::{Problem, ProblemCode};
 use pubsub_core::wire::formats::Formats;
 use pubsub_core::wire::selected::NEXT_OFFSET_HEADER;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -278,12 +279,17 @@ fn respond(
         // `Form::Events` does not occur here, because a request for an event stream is handled
         // before any records are read.
         Form::Events | Form::Json => {
-            let replica = page.replica;
+            let about = About {
+                topic: topic.name.as_str(),
+                topic_id: Some(topic.id),
+                replica: page.replica,
+                assigned: &[],
+                gaps: &BTreeSet::new(),
+            };
             let limits = (wanted.records_max, wanted.bytes_max);
             delivered = write_polled(
                 &mut out,
-                topic.name.as_str(),
-                replica,
+                about,
                 &[(cursor, page)],
                 &wanted.filter,
                 wanted.formats,

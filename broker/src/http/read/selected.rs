@@ -2,6 +2,7 @@
 
 use crate::http::read::json::write_value;
 use crate::http::read::page::RecordArray;
+use crate::http::read::poll::write_gaps;
 use crate::http::serve::App;
 use crate::http::serve::leased::leased;
 use crate::http::serve::query::Query;
@@ -104,13 +105,9 @@ pub(super) async fn poll(
         }
 
         position.set(cursor.at.topic, page.partition, Some(next_offset));
-        entry.partitions.push(Progress {
-            partition: page.partition,
-            next_offset,
-            committed: cursor.committed,
-            high_watermark: page.readable_end,
-            lag: page.readable_end.saturating_sub(next_offset),
-        });
+        let end = Some(page.readable_end);
+        let progress = Progress::new(page.partition, next_offset, cursor.committed, end);
+        entry.partitions.push(progress);
     }
 
     let in_order = topics.iter().filter_map(|it| described.remove(&it.id));
@@ -131,6 +128,7 @@ pub(super) async fn poll(
         out.extend_from_slice(b",\"warnings\":");
         write_value(&mut out, [warning]);
     }
+    write_gaps(&mut out, &poll.gaps);
     out.push(b'}');
     Ok(leased(lease, "application/json", out))
 }

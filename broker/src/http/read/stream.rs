@@ -1,8 +1,8 @@
 //! Streams records live as server-sent events: `GET /topics/{topic}/stream`, `GET /stream`, and
 //! `/records` for clients that accept events.
 //!
-//! A stream that reads for a group acts like a long-polling member of that group: it joins, renews
-//! its membership and commits offsets. Any broker can serve a stream by reading from local or
+//! A stream that reads for a group acts like a long-polling member of that group: it joins, and
+//! renews its membership. Any broker can serve a stream by reading from local or
 //! remote replicas, so a client can resume on any other broker.
 
 mod body;
@@ -38,7 +38,7 @@ use std::sync::Arc;
 /// event lists a group member's partitions, at the start and whenever they change. An `error` event reports
 /// why the stream is about to end. A `gap` event reports that the stream may have missed records.
 ///
-/// Event ids have the form `partition:offset,…@topic`. To resume, send the last id to any broker as
+/// Event ids are opaque. To resume, send the last id to any broker as
 /// `Last-Event-ID`. With `group_id`, the client is a member of the group while it reads, and waits as a
 /// standby if no partition is free.
 #[utoipa::path(
@@ -61,20 +61,20 @@ use std::sync::Arc;
             treated as `latest`"),
         ("last" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Instead of `from`: start with this many \
             of the newest matching records. Not allowed with `group_id` or `consumer_id`"),
-        ("commit" = Option<String>, Query, description = "With `auto` (default), the broker commits a \
-            record's offset after sending the record and at least one later event. The broker does not \
-            wait for you to process the record. With `manual`, you commit offsets with `POST /commit`"),
+        ("commit" = Option<String>, Query, description = "A record is never committed because \
+            it was sent. With `auto` (default), the header `Last-Event-ID` commits the records up to that \
+            event. With `manual`, only `POST /commit` does"),
         ("key" = Option<Vec<String>>, Query, description = "Send only records with this key. Repeat it, or add `key_prefix`, \
             to allow several keys. Filters are not allowed with `group_id` or `consumer_id`"),
         ("key_prefix" = Option<Vec<String>>, Query, description = "Send only records whose key starts with this text. \
             May be repeated"),
         ("filter" = Option<Vec<String>>, Query, description = "A condition: `header:NAME=TEXT`, `header:NAME^=TEXT`, `key=TEXT` \
             or `key^=TEXT`. If repeated, all must hold"),
-        ("format" = Option<String>, Query, description = "`full` (default), or `compact`: ids are short and opaque, \
+        ("format" = Option<String>, Query, description = "`full` (default), or `compact`: \
             `control` events have only totals, and the first id comes with a `start` event"),
         ("token" = Option<String>, Query, description = "A token for an end user. No other kind is accepted in the URL"),
         ("last_event_id" = Option<String>, Query, description = "Continue after this event, unless the header \
-            `Last-Event-ID` is set. A new `EventSource` cannot set that header"),
+            `Last-Event-ID` is set. Unlike the header, it commits nothing"),
         ("Last-Event-ID" = Option<String>, Header, description = "Continue after this event; browsers send it when they reconnect"),
     ),
     responses(

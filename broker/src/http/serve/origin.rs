@@ -12,6 +12,7 @@
 mod brokers;
 
 use crate::http::serve::call::header_text;
+use crate::http::serve::query::Query;
 use crate::service::error::ServiceError;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
@@ -61,32 +62,38 @@ pub(crate) async fn refuse_foreign(
     request: Request,
     next: Next,
 ) -> Response {
-    let Some(origin) = request.headers().get(header::ORIGIN) else {
-        return next.run(request).await;
-    };
-    let host = host_of(request.uri(), request.headers());
-    if origin
-        .to_str()
-        .is_ok_and(|origin| origins.is_of_broker(origin, host))
+    let (uri, headers) = (request.uri(), request.headers());
+    let origin = headers.get(header::ORIGIN);
+    if let Some(origin) = origin
+        && origin
+            .to_str()
+            .is_ok_and(|origin| origins.is_of_broker(origin, host_of(uri, headers)))
     {
         return brokers::answer(origin.clone(), request, next).await;
     }
-    let changes = !matches!(
-        *request.method(),
-        Method::GET | Method::HEAD | Method::OPTIONS
-    );
-    if !changes || origins.allow(request.uri(), request.headers()) {
+
+    // A browser sends no `Origin` with the GET for an image or a link.
+    let is_from_page = origin.is_some() || headers.contains_key("sec-fetch-site");
+    if !is_from_page || !is_change(request.method(), uri) || origins.allow(uri, headers) {
         return next.run(request).await;
     }
-    let origin: String = String::from_utf8_lossy(origin.as_bytes())
-        .chars()
-        .take(200)
-        .collect();
+    let origin = origin.map_or(b"null".as_slice(), HeaderValue::as_bytes);
+    let origin: String = String::from_utf8_lossy(origin).chars().take(200).collect();
     let detail = format!(
         "web pages from the origin {origin} are not allowed to make changes; to allow them, add the origin \
          to PUBSUB_CORS_ORIGINS on every broker"
     );
     ServiceError::new(ProblemCode::ForeignOrigin, detail).into_response()
+}
+
+/// Returns whether a request can change anything. A read in a consumer's name does: it takes over
+/// partitions, and commits a start offset or a confirmed event id.
+fn is_change(method: &Method, uri: &Uri) -> bool {
+    match *method {
+        Method::HEAD | Method::OPTIONS => false,
+        Method::GET => Query::parse(uri.query()).text("consumer_id").is_some(),
+        _ => true,
+    }
 }
 
 /// Lets a page of a listed origin read a refusal that was made before the CORS layer ran. Without

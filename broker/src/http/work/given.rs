@@ -42,6 +42,7 @@ pub(super) fn answer(
         worked,
         is_selected,
         warnings,
+        gaps,
         ..
     }: &Delivery,
     requested: Formats,
@@ -82,6 +83,10 @@ pub(super) fn answer(
     if !warnings.is_empty() {
         out.extend_from_slice(b",\"warnings\":");
         write_value(&mut out, warnings);
+    }
+    if !gaps.is_empty() {
+        out.extend_from_slice(b",\"gaps\":");
+        write_value(&mut out, gaps);
     }
     out.extend_from_slice(b",\"replica_id\":");
     write_value(&mut out, me.0);

@@ -14,6 +14,7 @@ use crate::cluster::groups::members::ask;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::ServiceError;
+use crate::service::groups::check_end;
 use crate::service::groups::coordinator::coordinator_deadline;
 use crate::service::read::offsets::find_offset;
 use crate::service::topics::Topic;
@@ -417,8 +418,17 @@ pub(in crate::service) async fn commit_with(
     for (name, partition, next, annotation) in offsets {
         let at = service
             .topic_to_read(cx, name)
-            .and_then(|topic| topic.partition(*partition));
-        results.push(match at {
+            .and_then(|topic| Ok((topic.partition(*partition)?, topic)));
+        // The coordinator knows which topic a member has read.
+        if let Ok((at, topic)) = &at
+            && member.generation < 0
+            && let Err(error) = refuse_earlier_topic(service, topic, *at, *next).await
+        {
+            results.push(Err(error.into()));
+            continue;
+        }
+
+        results.push(match at.map(|(at, _)| at) {
             Err(error) => Err(Refused::Topic(error)),
             Ok(_) if annotation.metadata.len() > OFFSET_METADATA_BYTES_MAX => {
                 Err(Refused::MetadataTooLarge)
@@ -458,6 +468,26 @@ pub(in crate::service) async fn commit_with(
         *result = committed.map_err(Refused::from);
     }
     Ok(results)
+}
+
+/// Refuses an offset that a recreated topic has not reached, because it was read in the deleted one.
+/// Kafka's commits have no topic id.
+async fn refuse_earlier_topic(
+    service: &Service,
+    topic: &Topic,
+    at: TopicPartition,
+    next: i64,
+) -> Result<(), GroupError> {
+    let image = service.current_image().ok_or(GroupError::Unavailable)?;
+    if next <= 0 || !image.is_recreated(topic.id) {
+        return Ok(());
+    }
+
+    let checked = check_end(service, topic, at, next.unsigned_abs() - 1).await;
+    checked.map_err(|error| match error.code() {
+        ProblemCode::OffsetOutOfRange => GroupError::Recreated,
+        _ => GroupError::Unavailable,
+    })
 }
 
 /// Puts negative offsets, with which KafkaJS resets a group, into a form that can be stored.

@@ -187,7 +187,7 @@ impl TakingAny {
         self.service.group(request, until).await
     }
 
-    /// Reads the records of reserved jobs. Returns `None` if none of them can be delivered.
+    /// Reads the records of reserved jobs. Returns `None` if there is nothing to deliver or report.
     async fn deliver(
         &self,
         resolved: &Resolved,
@@ -206,7 +206,8 @@ impl TakingAny {
         // A lost grant only takes the topic out of the selection. The next round reports it if the
         // selector names the topic, or if it was the grant on the group.
         let read = source.read(&reply.worked).await.ok();
-        let Some(read) = read.filter(|read| !read.jobs.is_empty()) else {
+        let gaps = source.gaps(&reply.worked);
+        let Some(read) = read.filter(|read| !read.jobs.is_empty() || !gaps.is_empty()) else {
             tokio::time::sleep(UNREAD_PAUSE).await;
             return Ok(None);
         };
@@ -218,6 +219,7 @@ impl TakingAny {
             lease: read.lease,
             is_selected: true,
             warnings: self.warnings(resolved, reply),
+            gaps,
         };
         Ok(Some((delivery, source)))
     }
@@ -252,6 +254,7 @@ impl TakingAny {
             lease: Lease::default(),
             is_selected: true,
             warnings,
+            gaps: vec![],
         }
     }
 

@@ -478,6 +478,15 @@ pub(crate) fn candidates(
     preferred.into_iter().chain(rest).collect()
 }
 
+/// Returns whether the metadata shows that no live replica can serve a partition.
+pub(super) fn is_offline(service: &Service, at: TopicPartition) -> bool {
+    service.broker.image().is_some_and(|image| {
+        image
+            .partition(at)
+            .is_some_and(|entry| candidates(&image, entry, service.id, entry.leader, 0).is_empty())
+    })
+}
+
 /// Returns whether an offset is so far past the end of a log that it must be a mistake.
 pub(crate) fn is_beyond(offset: Offset, log_end: Offset) -> bool {
     offset > log_end.saturating_add(BEYOND)

@@ -1,5 +1,6 @@
 //! The poll operation: joins a group or renews the membership, and waits for unread records.
 
+mod gaps;
 pub(crate) mod members;
 mod starts;
 pub(crate) mod topic;
@@ -9,6 +10,7 @@ use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::read::fetch::rotation::Filled;
 use crate::service::read::fetch::{Cursor, Reading, beyond, is_beyond, nobody};
+use crate::service::read::overwritten::{Doubt, KnownLosses};
 use crate::service::read::reader::{
     Identity, RENEW_EVERY, ReaderSession, STANDBY_PAUSE, Selecting, is_gone,
 };
@@ -19,6 +21,7 @@ use pubsub_core::ids::{BrokerId, TopicId, TopicPartition};
 use pubsub_core::peer::Start;
 use pubsub_core::position::Position;
 use pubsub_core::selector::Selector;
+use pubsub_core::wire::gap::Gap;
 use starts::SelectedReader;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -49,7 +52,9 @@ pub(crate) struct PollOptions {
 /// What a poll reads, until it selects its topics again.
 #[derive(Default)]
 pub(crate) struct Assignment {
-    cursors: Vec<Cursor>,
+    pub(crate) cursors: Vec<Cursor>,
+    /// The partitions in which even offset 0 is a position that the reader had, and not a new start.
+    resumed: BTreeSet<TopicPartition>,
     pub(crate) member_epochs: BTreeMap<TopicId, u64>,
     /// Why a topic, or one of its partitions, has no cursor.
     pub(crate) errors: BTreeMap<TopicId, ServiceError>,
@@ -68,6 +73,11 @@ pub(crate) struct Poll<'a> {
     pub(crate) assignment: Assignment,
     /// With a selector, the reader's position before the returned records.
     pub(crate) position: Option<Position>,
+    pub(crate) gaps: BTreeSet<Gap>,
+    losses: KnownLosses,
+    /// Whether the position that the reader has sent is yet to be compared with `losses`.
+    is_position_unchecked: bool,
+    doubt: Option<Box<Doubt>>,
 }
 
 impl<'a> Poll<'a> {
@@ -81,6 +91,10 @@ impl<'a> Poll<'a> {
             warning: None,
             assignment: Assignment::default(),
             position: wanted.position.clone(),
+            gaps: BTreeSet::new(),
+            losses: KnownLosses::new(service),
+            is_position_unchecked: wanted.position.is_some(),
+            doubt: None,
         }
     }
 
@@ -102,7 +116,11 @@ impl<'a> Poll<'a> {
                 read = self.read(until) => read?,
                 () = self.await_other_topics(until) => continue,
             };
+            if self.note_new_losses() {
+                continue;
+            }
             check_offsets(&self.topics, &filled)?;
+            self.note_deleted(&filled);
             if let Some(position) = &mut self.position {
                 for (cursor, page) in &filled.pages {
                     position.set(cursor.at.topic, page.partition, Some(page.from));
@@ -116,6 +134,7 @@ impl<'a> Poll<'a> {
             let is_scan_spent =
                 !self.wanted.filter.is_empty() && !filled.pages.is_empty() && now < until;
             if has_records || is_scan_spent || now >= self.deadline || service.is_stopping() {
+                self.stamp_position();
                 return Ok(filled);
             }
         }
@@ -128,7 +147,7 @@ impl<'a> Poll<'a> {
         } = *self;
         match &self.wanted.source {
             Source::Topic(one) => {
-                self.assignment.cursors = one.cursors(session, &self.topics[0], deadline).await?;
+                self.assignment = one.assign(session, &self.topics[0], deadline).await?;
             }
             Source::Selector(selector, from) => {
                 let is_first = self.position.is_none();
@@ -138,8 +157,10 @@ impl<'a> Poll<'a> {
                 };
                 let selection = session.select(selector, how).await?;
                 let mut position = self.position.clone().unwrap_or_default();
+                self.topics.clone_from(&selection.topics);
+                Box::pin(self.verify(&mut position)).await;
                 selection.inherit(&mut position);
-                (self.topics, self.version) = (selection.topics, selection.version);
+                self.version = selection.version;
                 self.warning = selection.warning;
 
                 let reader = SelectedReader {
@@ -151,17 +172,17 @@ impl<'a> Poll<'a> {
                 let assigned = reader.assign(&self.topics, self.version, &mut position, is_first);
                 self.assignment = Box::pin(assigned).await?;
                 self.position = Some(position);
+                self.hold_back_unverified();
             }
         }
         Ok(())
     }
 
-    /// A stopping broker responds without records, and the reader continues at another. A reader of
-    /// a selector needs a position for that, or it would lose its start.
+    /// A stopping broker responds without records, and the reader of a selector continues at
+    /// another. It needs a position for that, or it would lose its start.
     fn without_assignment(&mut self, error: ServiceError) -> ServiceResult<Filled> {
-        let has_start = matches!(self.wanted.source, Source::Topic(_)) || self.position.is_some();
         let is_stopping = error.0.status == 503 && self.session.service.is_stopping();
-        if !is_stopping || !has_start || self.topics.is_empty() {
+        if !is_stopping || self.position.is_none() || self.topics.is_empty() {
             return Err(error);
         }
 

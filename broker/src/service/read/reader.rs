@@ -98,12 +98,15 @@ pub(in crate::service) struct Joining {
     pub(in crate::service) is_optional: bool,
 }
 
-/// Whether a commit may move the committed offset back.
+/// How a reader commits.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::service) enum Rewind {
-    Allowed,
-    /// For a start offset, which must not undo a commit that has arrived since the join.
-    Never,
+pub(in crate::service) enum Committing {
+    /// A client's commit, which may move the committed offset back.
+    Explicit,
+    /// The same, if the client may have meant an earlier topic of that name.
+    Ambiguous,
+    /// A start offset or a confirmed event id, which must not undo a later commit.
+    Implied,
 }
 
 /// One reader, during one request.
@@ -220,7 +223,7 @@ impl<'a> ReaderSession<'a> {
         at: TopicPartition,
         offset: i64,
         member_epoch: Option<u64>,
-        rewind: Rewind,
+        how: Committing,
         until: Instant,
     ) -> ServiceResult<i64> {
         let who = self.who;
@@ -234,7 +237,8 @@ impl<'a> ReaderSession<'a> {
             partition: at.partition,
             offset,
             member_epoch,
-            again: rewind == Rewind::Never,
+            again: how == Committing::Implied,
+            needs_join: how == Committing::Ambiguous,
             instance: who.instance.clone(),
             annotation: None,
             transaction: None,

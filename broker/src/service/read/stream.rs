@@ -11,7 +11,6 @@ mod from_log;
 pub(super) mod gaps;
 pub(crate) mod lanes;
 mod member;
-mod overwritten;
 
 use crate::service::Service;
 use crate::service::context::Context;
@@ -19,18 +18,18 @@ use crate::service::error::ServiceResult;
 use crate::service::groups::patterns::first_matches;
 use crate::service::limits::memory::Lease;
 use crate::service::read::fetch::rotation::Filled;
-use crate::service::read::fetch::{beyond, is_beyond};
+use crate::service::read::fetch::{beyond, is_beyond, is_offline};
 use crate::service::read::formats::{allow_formats, current_formats};
 use crate::service::read::history::LastRecords;
 use crate::service::read::offsets::end_of;
+use crate::service::read::overwritten::{Doubt, KnownLosses};
 use crate::service::read::reader::{Identity, ReaderSession, Selecting};
 use crate::service::read::tails::Encode;
 use crate::service::topics::Topic;
 use at_tail::AtTail;
 use format::{Format, Ids};
 use from_log::LastRead;
-use lanes::{Gap, Lane, Lanes};
-use overwritten::{Doubt, KnownLosses};
+use lanes::{Lane, Lanes};
 use pubsub_core::feature::Feature;
 use pubsub_core::filter::Filter;
 use pubsub_core::group::Reader;
@@ -47,6 +46,7 @@ use pubsub_core::quota::Rate;
 use pubsub_core::selector::Selector;
 use pubsub_core::tail::Entry;
 use pubsub_core::wire::formats::Formats;
+use pubsub_core::wire::gap::GapReason;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,10 +57,6 @@ use tokio::time::Instant;
 const CONTROL_EVERY_MS: RangeInclusive<u64> = 4_500..=5_000;
 /// The delay before the first control event, in milliseconds.
 const FIRST_CONTROL_MS: RangeInclusive<u64> = 2_500..=5_000;
-/// The interval between control events while sent records are waiting to be committed
-/// automatically. A record counts as processed only after the client's connection has accepted a
-/// later event. Sending the next control event sooner therefore speeds up the commit.
-const CONTROL_SOON: Duration = Duration::from_millis(1_000);
 /// The timeout for joining the consumer group when a stream is opened. It is long enough for a
 /// failed coordinator to be replaced.
 const OPEN_WAIT: Duration = Duration::from_millis(PUBLISH_TIMEOUT_MS_DEFAULT);
@@ -137,9 +133,7 @@ pub(crate) struct Follower {
     /// A stream at the tails does not commit before this time.
     commit_at: Instant,
     session_ends: Instant,
-    /// When the stream last wrote a chunk of events to its client.
-    pub(crate) written_at: Instant,
-    /// When the next regular control event is due.
+    /// When the next control event is due.
     control_at: Instant,
 }
 
@@ -168,25 +162,22 @@ impl Follower {
             Source::Topic(_, Some(_)) | Source::Selector(_, Some(_))
         );
         let losses = KnownLosses::new(&service);
-        let doubt = match &source {
-            Source::Topic(topic, Some(id)) => losses.doubt(topic, id),
-            Source::Topic(_, None) | Source::Selector(..) => None,
-        };
-        let mut lanes = match source {
+        let (mut lanes, doubt) = match source {
             Source::Topic(topic, resumed) => {
                 cx.may_consume(topic.name.as_str(), wanted.who.reader.group())?;
-                open_topic(&service, &cx, topic, resumed, &wanted, doubt.is_some()).await?
+                let doubt = resumed.as_ref().and_then(|id| losses.doubt_id(&topic, id));
+                let lanes = open_topic(&service, &cx, topic, resumed, &wanted, doubt.is_some());
+                (lanes.await?, doubt)
             }
             Source::Selector(selector, resumed) => {
-                select_first(&service, &cx, selector, resumed, &wanted).await?
+                select_first(&service, &cx, selector, resumed, &wanted, &losses).await?
             }
         };
 
-        let can_pack = !lanes.has_selector()
-            && wanted.only.is_none()
-            && service.all_support(Feature::PackedIds);
-        lanes.ids = Ids::new(wanted.format, can_pack);
-        lanes.ids.doubted_ms = doubt.as_ref().map(|doubt| doubt.written_ms);
+        lanes.ids = Ids::new(wanted.format, lanes.has_selector());
+        lanes.ids.doubted_ms = doubt.as_ref().and_then(|doubt| doubt.written_ms());
+        lanes.ids.has_time = !lanes.has_selector() || service.all_support(Feature::Release0_6);
+        lanes.names_topics = lanes.has_selector() || wanted.commits != Commits::Never;
 
         let now = Instant::now();
         let mut follower = Box::new(Self {
@@ -204,7 +195,6 @@ impl Follower {
             renew_at: now,
             commit_at: now,
             session_ends: now + OPEN_WAIT,
-            written_at: now,
             control_at: after(FIRST_CONTROL_MS),
         });
         if follower.service.is_excluded() {
@@ -275,8 +265,7 @@ impl Follower {
         } else {
             self.next_from_tails().await?
         };
-        self.losses.announce_new(&mut self.lanes);
-        Ok(Some(event))
+        Ok(Some(self.announce_losses(event)))
     }
 
     fn authorize(&self) -> ServiceResult<()> {
@@ -317,27 +306,29 @@ impl Follower {
         Ok(())
     }
 
-    fn next_control_at(&self) -> Instant {
-        let is_waiting = |lane: &Lane| lane.stream.is_waiting_to_finish();
-        if self.wanted.commits == Commits::Auto && self.lanes.iter().any(is_waiting) {
-            self.control_at.min(self.written_at + CONTROL_SOON)
-        } else {
-            self.control_at
-        }
-    }
-
     fn is_control_due(&self) -> bool {
-        Instant::now() >= self.next_control_at()
+        Instant::now() >= self.control_at
     }
 
     fn control(&mut self) -> ServiceResult<Event> {
         self.require_contact()?;
         self.note_progress_at_tails();
+        self.forget_unavailable_ends();
         self.control_at = after(CONTROL_EVERY_MS);
 
         // A new grant can take effect later than the metadata that holds it.
         self.lanes.outdate_selection();
         Ok(Event::Control)
+    }
+
+    /// Makes the lag of unavailable partitions unknown. A tail keeps the last end that it has seen.
+    fn forget_unavailable_ends(&mut self) {
+        for lane in self.lanes.iter_mut() {
+            let topic = lane.topic.id;
+            lane.high_watermarks.retain(|&partition, _| {
+                !is_offline(&self.service, TopicPartition { topic, partition })
+            });
+        }
     }
 
     /// Fails if this broker is cut off from the cluster, so that the stream ends. Otherwise the
@@ -369,7 +360,10 @@ async fn open_topic(
     }
     let mut lanes = Lanes::of_topic(topic, resumed, wanted, is_doubted);
 
-    let is_replaced = lanes.gaps.iter().any(|(_, gap)| *gap == Gap::Replaced);
+    let is_replaced = lanes
+        .gaps
+        .iter()
+        .any(|gap| gap.reason == GapReason::Replaced);
     if let Some(count) = wanted.last.filter(|_| is_new || is_replaced) {
         let Lane { topic, stream, .. } = &mut lanes[0];
         let last = LastRecords {
@@ -410,14 +404,15 @@ async fn check_start(
     Ok(())
 }
 
-/// Returns the lanes with which a stream of a selector starts.
+/// Returns the lanes with which a stream of a selector starts, and what it must verify.
 async fn select_first(
     service: &Service,
     cx: &Context,
     selector: Selector,
     resumed: Option<Position>,
     wanted: &StreamOptions,
-) -> ServiceResult<Lanes> {
+    losses: &KnownLosses,
+) -> ServiceResult<(Lanes, Option<Box<Doubt>>)> {
     let reader = &wanted.who.reader;
     let session = ReaderSession::new(service, cx, &wanted.who);
     let how = Selecting {
@@ -433,7 +428,13 @@ async fn select_first(
         _ => first_matches(service, cx, reader, &selector, topics).await?,
     };
 
-    let mut lanes = Lanes::of_selector(selector, resumed.unwrap_or_default(), first_topics);
+    let mut resumed = resumed.unwrap_or_default();
+    let (doubt, gaps) = losses.doubt_position(topics, &mut resumed);
+    // The stream's ids get their time when they are sent.
+    resumed.stamp(None, &[]);
+
+    let mut lanes = Lanes::of_selector(selector, resumed, first_topics);
+    lanes.gaps.extend(gaps);
     lanes.select(selection, wanted.commits);
-    Ok(lanes)
+    Ok((lanes, doubt))
 }

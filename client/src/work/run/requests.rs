@@ -263,6 +263,9 @@ impl Run<'_> {
         let taken = answer.and_then(|answer| Ok((answer.json::<Taken>()?, answer)));
         Some(match taken {
             Ok((taken, answer)) => {
+                for gap in &taken.gaps {
+                    self.warn(&format!("the queue {gap}"));
+                }
                 if (taken.records.is_empty() || self.worker.has_selector())
                     && let Ok(notes) = answer.json::<Notes>()
                 {

@@ -57,6 +57,11 @@ impl Deletions {
         }
     }
 
+    /// Returns whether a topic of this name was deleted.
+    pub(super) fn contains(&self, name: &TopicName) -> bool {
+        self.names.contains(&hash(name))
+    }
+
     /// Returns the id for a new producer.
     pub fn producer_id(&self, random: u64) -> u64 {
         ((self.count % COUNT_MODULUS) << RANDOM_BITS) | (random % (1 << RANDOM_BITS))

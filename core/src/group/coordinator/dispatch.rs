@@ -73,6 +73,7 @@ impl Groups {
             GroupRequest::Join(join) => self
                 .join(now, &join)
                 .inspect(|_| self.losses.note_join(&join))
+                .inspect(|_| self.note_recreated_join(&join))
                 .map(GroupReply::Joined),
             GroupRequest::Leave {
                 group,
@@ -218,6 +219,7 @@ impl Groups {
             self.share_groups.admit_consumer(group)?;
         }
         let member_epoch = self.members.check_commit(now, &commit)?;
+        self.require_join(&commit, member_epoch)?;
 
         let finished = Finished {
             offset: commit.offset,

@@ -86,6 +86,18 @@ impl GroupDescription {
         standings(assigned, &self.committed, &self.working_on, Some(image))
     }
 
+    /// Returns how many offsets were deleted after a consumer group's committed offset, if any.
+    pub fn missed(&self, standing: &Standing, ends: &PartitionEnds) -> Option<u64> {
+        let TopicPartition { topic, partition } = ends.partition;
+        let next = standing.committed.saturating_add(1).unsigned_abs();
+        let has_commit = || {
+            let mut committed = self.committed.iter();
+            committed.any(|(id, index, _)| (*id, *index) == (topic, partition))
+        };
+        (standing.queue.is_none() && next < ends.log_start && has_commit())
+            .then(|| ends.log_start - next)
+    }
+
     /// Returns whether a partition has lag that no member or worker is reading. A paused queue is
     /// not stuck.
     pub fn is_stuck(&self, at: TopicPartition, standing: &Standing, lag: Option<u64>) -> bool {

@@ -121,6 +121,7 @@ impl World {
             offset: 4,
             member_epoch: epoch.try_into().ok(),
             again: false,
+            needs_join: false,
             instance: instance.flatten(),
             annotation: Some(Annotation {
                 metadata: "note".to_owned(),

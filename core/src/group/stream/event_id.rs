@@ -1,9 +1,10 @@
 //! The ids of a stream's events.
 //!
-//! An id is `OFFSETS@MARK.PARTITIONS`, in which everything after the offsets is optional. They are
-//! either listed as `partition:offset,…`, or packed. A packed id is followed by `~TIME`, in
-//! milliseconds since 1970. A client may append `~partition:offset~time` for each record that it has
-//! received since.
+//! An id is `OFFSETS@MARK.PARTITIONS~TIME`, with packed offsets and the time in milliseconds since
+//! 1970. A client may append `~partition:offset~time` for each record that it has received since.
+//!
+//! Users hold ids of earlier releases, which list their offsets as `partition:offset,…` and may lack
+//! everything after them. Those are parsed, and never written.
 
 use crate::ids::{Offset, TopicId};
 use crate::limits::PARTITIONS_MAX;
@@ -19,14 +20,6 @@ const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz
 const BASE: u8 = 32;
 /// The packed offset of a partition that the id does not have.
 const ABSENT: i64 = -2;
-
-/// How an id holds its offsets.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum IdForm {
-    Listed,
-    /// Brokers before 0.5.0 cannot parse this form.
-    Packed,
-}
 
 /// The id of a stream event, which a client sends back when it reconnects. It holds the offset of
 /// the last event in each partition, and identifies the topic.
@@ -164,7 +157,6 @@ pub(super) fn before(offset: Offset) -> i64 {
 /// Writes an id with the last offsets of ascending partitions. Writes nothing if there are none.
 pub(super) fn write_id(
     out: &mut String,
-    form: IdForm,
     (topic, partitions): (TopicId, u32),
     offsets: impl Iterator<Item = (u32, i64)>,
 ) {
@@ -173,17 +165,7 @@ pub(super) fn write_id(
         return;
     }
 
-    match form {
-        IdForm::Packed => pack(out, offsets),
-        IdForm::Listed => {
-            let mut separator = "";
-            for (partition, offset) in offsets {
-                write!(out, "{separator}{partition}:{offset}")
-                    .expect("text can be written to memory");
-                separator = ",";
-            }
-        }
-    }
+    pack(out, offsets);
     write!(out, "@{:x}.{partitions}", mark_of(topic)).expect("text can be written to memory");
 }
 
@@ -193,11 +175,11 @@ pub fn packed_id(of: (TopicId, u32), next: &BTreeMap<u32, Offset>) -> String {
     let offsets = next
         .iter()
         .map(|(partition, next)| (*partition, before(*next)));
-    write_id(&mut id, IdForm::Packed, of, offsets);
+    write_id(&mut id, of, offsets);
     id
 }
 
-/// Appends the current time to a packed id. See [`EventId::written_ms`].
+/// Appends the current time to an id. See [`EventId::written_ms`].
 pub fn append_time(id: &mut String, now_ms: i64) {
     write!(id, "~{now_ms}").expect("text can be written to memory");
 }
@@ -259,29 +241,27 @@ mod tests {
 
     const TOPIC: TopicId = TopicId(uuid::Uuid::from_u128(0xabc));
 
-    fn written(form: IdForm, offsets: &BTreeMap<u32, i64>) -> String {
+    fn written(offsets: &BTreeMap<u32, i64>) -> String {
         let mut text = String::new();
-        write_id(&mut text, form, (TOPIC, 7), offsets.clone().into_iter());
+        write_id(&mut text, (TOPIC, 7), offsets.clone().into_iter());
         text
     }
 
     proptest! {
         #[test]
-        fn both_forms_mean_the_same(
+        fn an_id_is_read_back(
             offsets in btree_map(0..PARTITIONS_MAX, prop_oneof![-1..99_i64, 0..i64::MAX], 1..20),
         ) {
-            for form in [IdForm::Listed, IdForm::Packed] {
-                let id = EventId::parse(&written(form, &offsets)).unwrap();
-                prop_assert_eq!(id.partitions_of(TOPIC), Some(7));
-                prop_assert_eq!(&id.places, &offsets);
-            }
+            let id = EventId::parse(&written(&offsets)).unwrap();
+            prop_assert_eq!(id.partitions_of(TOPIC), Some(7));
+            prop_assert_eq!(&id.places, &offsets);
         }
     }
 
     #[test]
     fn the_widest_topic_fits_into_a_proxys_header() {
         let uneven = (0..PARTITIONS_MAX).map(|it| (it, i64::from(it % 2) * 10_000_000_000));
-        assert!(written(IdForm::Packed, &uneven.collect()).len() < 7_100);
+        assert!(written(&uneven.collect()).len() < 7_100);
     }
 
     #[test]

@@ -21,7 +21,7 @@ fn places(id: &str) -> BTreeMap<u32, i64> {
 
 fn id(stream: &Stream) -> String {
     let mut id = String::new();
-    stream.write_id(&mut id, IdForm::Listed);
+    stream.write_id(&mut id);
     id
 }
 
@@ -121,35 +121,37 @@ fn a_start_that_could_not_be_kept_does_not_undo_what_its_client_committed_since(
 }
 
 #[test]
-fn a_record_is_finished_once_a_piece_behind_its_own_was_taken() {
-    let mut stream = joined(Commits::Auto, "", standing(0, 9));
-    assert_eq!(stream.cursors(), [(0, 10, 9)]);
-    stream.sent(0, 10);
-    stream.sent(0, 11);
-    assert!(stream.is_waiting_to_finish());
-    stream.taken();
-    assert_eq!(stream.due(), [], "its own piece was taken, no more");
-    stream.sent(0, 12);
-    stream.taken();
-    assert_eq!(stream.due(), [(0, 11)]);
-    stream.committed(0, 11);
-    assert_eq!(stream.due(), []);
-    stream.taken();
-    assert_eq!(
-        stream.due(),
-        [(0, 12)],
-        "a piece without records does as well"
-    );
-    assert!(!stream.is_waiting_to_finish());
+fn neither_a_record_nor_a_gap_is_committed_by_being_sent() {
+    for commits in [Commits::Auto, Commits::Manual] {
+        let mut stream = joined(commits, "", standing(0, 9));
+        stream.sent(0, 10);
+        assert!(stream.deleted_below(0, 20));
+        (0..3).for_each(|_| stream.taken());
+        assert_eq!(stream.due(), []);
+    }
 }
 
 #[test]
-fn with_manual_commits_nothing_is_finished_by_being_sent() {
-    let mut stream = joined(Commits::Manual, "", standing(0, 9));
-    stream.sent(0, 10);
-    (0..3).for_each(|_| stream.taken());
+fn a_confirmation_is_committed_once_even_if_the_offset_then_moves_back() {
+    let mut stream = joined(Commits::Auto, "0:20", standing(0, 5));
+    stream.readable(0, 21);
+    stream.committed(0, 20);
+
+    stream.joined(1, &[standing(0, 7)]);
     assert_eq!(stream.due(), []);
-    assert!(!stream.is_waiting_to_finish());
+}
+
+#[test]
+fn an_id_that_covers_overwritten_records_yields_to_the_committed_offset() {
+    let mut stream = joined(Commits::Auto, "0:20,1:20", standing(0, 15));
+    stream.return_to_commit(0);
+    stream.return_to_commit(1);
+    stream.readable(0, 100);
+    assert_eq!((stream.cursors(), stream.unplaced()), (vec![], vec![]));
+
+    stream.joined(1, &[standing(0, 5), standing(1, 2)]);
+    assert_eq!(stream.cursors(), [(0, 6, 5), (1, 3, 2)]);
+    assert_eq!(stream.due(), []);
 }
 
 #[test]
@@ -237,10 +239,10 @@ fn where_nothing_was_finished_the_start_is_found_and_kept_if_it_moves() {
 fn an_id_names_every_partition_also_those_that_are_still_to_come() {
     let mut stream = Stream::new(TOPIC, 9, Commits::Auto, places("0:4,7:70"));
     stream.joined(1, &[standing(0, 3), standing(1, 11), standing(2, -1)]);
-    assert_eq!(id(&stream), "0:4,1:11,7:70@abcd.9");
+    assert_eq!(places(&id(&stream)), places("0:4,1:11,7:70"));
     stream.begin(2, 0, false);
     stream.sent(0, 5);
-    assert_eq!(id(&stream), "0:5,1:11,2:-1,7:70@abcd.9");
+    assert_eq!(places(&id(&stream)), places("0:5,1:11,2:-1,7:70"));
     stream.joined(
         2,
         &[
@@ -254,7 +256,7 @@ fn an_id_names_every_partition_also_those_that_are_still_to_come() {
 }
 
 #[test]
-fn a_partition_that_goes_elsewhere_is_given_up_when_its_records_are_finished() {
+fn a_partition_that_goes_elsewhere_is_given_up_once_the_client_is_told() {
     let mut stream = joined(Commits::Auto, "", standing(0, -1));
     stream.begin(0, 0, false);
     stream.sent(0, 0);
@@ -266,32 +268,21 @@ fn a_partition_that_goes_elsewhere_is_given_up_when_its_records_are_finished() {
             lost: vec![0]
         }
     );
-    assert_eq!((stream.cursors(), stream.is_giving_up()), (vec![], false));
+    assert_eq!(stream.cursors(), []);
     assert_eq!(
         stream.held().unwrap().owned,
         Some(vec![0]),
         "the client was not told yet"
     );
     stream.taken();
-    assert_eq!((stream.due(), stream.is_giving_up()), (vec![(0, 0)], true));
-    stream.committed(0, 0);
+    assert_eq!(stream.due(), []);
     assert_eq!(stream.held().unwrap().owned, Some(vec![]));
-    assert!(!stream.is_giving_up());
     stream.joined(3, &[standing(0, 5)]);
     assert_eq!(
         stream.cursors(),
         [(0, 6, 5)],
         "when it comes back, others may have gone on"
     );
-}
-
-#[test]
-fn clients_that_commit_themselves_have_time_to_do_so() {
-    let mut stream = joined(Commits::Manual, "", standing(0, 0));
-    stream.joined(2, &[]);
-    stream.taken();
-    assert!(!stream.is_giving_up(), "only the next renewal gives it up");
-    assert_eq!(stream.held().unwrap().owned, Some(vec![]));
 }
 
 #[test]
@@ -320,7 +311,7 @@ fn records_that_are_gone_are_passed_over() {
 
 proptest! {
     /// For any sequence of sends, commits and disconnects, the client must receive every record
-    /// exactly once. The stream must never commit a record that it has not sent.
+    /// exactly once. The stream must never commit a record that the client has not received.
     #[test]
     fn a_client_that_always_comes_back_gets_every_record_once(
         steps in prop::collection::vec((0_u64..4, 0_u8..8), 1..60), commits in prop::sample::select(vec![Commits::Auto, Commits::Manual]),
@@ -346,8 +337,9 @@ proptest! {
                 last.clone_from(id);
             }
             stream.taken();
+            stream.readable(0, Offset::MAX);
             for (partition, offset) in stream.due() {
-                prop_assert!(u64::try_from(offset).unwrap() < stream.cursors()[0].1);
+                prop_assert!(received.contains(&u64::try_from(offset).unwrap()));
                 prop_assert!(offset > committed, "{offset} after {committed}");
                 committed = offset;
                 stream.committed(partition, offset);

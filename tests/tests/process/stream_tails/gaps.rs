@@ -46,7 +46,8 @@ async fn a_purge_is_a_gap_only_for_a_stream_that_had_not_passed_it() {
 
         for query in ["", "key=ann", "consumer_id=c"] {
             let mut stream = it.open(query, "0:4").await;
-            assert!(expect_gap(&mut stream, "deleted").await.starts_with("0:4@"));
+            let id = expect_gap(&mut stream, "deleted").await;
+            assert_eq!(next_offset(&id, 0), Some(5));
             expect_offsets(&mut stream, 6..10).await;
         }
         for id in ["", "0:5"] {
@@ -356,7 +357,10 @@ async fn a_stream_that_waits_to_verify_its_id_ends_when_its_topic_is_deleted() {
 }
 
 /// Changes all volumes while all brokers are stopped.
-async fn restart_with(cluster: &Cluster, change: fn(&Cluster, u32) -> anyhow::Result<()>) {
+pub(super) async fn restart_with(
+    cluster: &Cluster,
+    change: fn(&Cluster, u32) -> anyhow::Result<()>,
+) {
     let ids = cluster.ids();
     ids.iter().for_each(|id| cluster.kill9(*id));
     for id in ids {

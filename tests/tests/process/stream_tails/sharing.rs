@@ -25,11 +25,12 @@ async fn a_crowd_of_polls_waits_at_one_tail_and_each_gets_its_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_with_a_consumer_id_commits_at_the_tail() {
+async fn a_stream_with_a_consumer_id_commits_its_last_event_id_at_the_tail() {
     let it = Fixture::new(1).await;
     let mut stream = it.open_at_tail("consumer_id=c").await;
     it.publish(vec![json!({"value": 1}); 3]).await;
     expect_offsets(&mut stream, 0..3).await;
+    let _resumed = it.open("consumer_id=c", &stream.last_id).await;
 
     eventually("the records are committed", TIMEOUT, async || {
         let polled = it.topic.poll(1, "consumer_id=c&timeout_ms=0").await?;
@@ -37,5 +38,5 @@ async fn a_stream_with_a_consumer_id_commits_at_the_tail() {
         Ok(())
     })
     .await;
-    assert_eq!(it.metric("streams_at_tail").await.unwrap(), 1);
+    it.await_metric("streams_at_tail", 2).await;
 }

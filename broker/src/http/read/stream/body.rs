@@ -12,7 +12,6 @@ use pubsub_core::group::stream::Rebalanced;
 use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::Instant;
 
 /// Returns the body of a stream that has just been opened with these `changes` to its partitions.
 pub(super) fn of(
@@ -85,7 +84,6 @@ impl Writer {
             Ok(None) => (write::come_back(self.retry_ms).into(), true),
             Err(error) => (write::failed(&error, self.retry_ms).into(), true),
         };
-        self.follower.written_at = Instant::now();
         Some(chunk)
     }
 

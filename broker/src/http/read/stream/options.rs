@@ -2,7 +2,7 @@
 
 use crate::http::read::json::{Layout, write_record};
 use crate::http::serve::Call;
-use crate::http::serve::call::accepts;
+use crate::http::serve::call::{accepts, header_text};
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::read::reader::{Identity, instance, reader};
 use crate::service::read::stream::StreamOptions;
@@ -79,9 +79,11 @@ pub(super) fn parse(call: &Call) -> ServiceResult<StreamOptions> {
         .map(|text| instance(text.to_owned(), "query"))
         .transpose()?;
     let has_position = group.is_some() || consumer.is_some();
+    // Any link can have an id in its URL, so only the header confirms records.
+    let confirms = !header_text(&call.headers, "last-event-id").is_empty();
     let commits = match query.text("commit") {
-        None if has_position => Commits::Auto,
-        Some("auto") if has_position => Commits::Auto,
+        None | Some("auto") if has_position && confirms => Commits::Auto,
+        None | Some("auto" | "manual") if has_position => Commits::Manual,
         Some("auto") => {
             query.fault(
                 "value_error",
@@ -90,7 +92,6 @@ pub(super) fn parse(call: &Call) -> ServiceResult<StreamOptions> {
             );
             Commits::Never
         }
-        Some("manual") if has_position => Commits::Manual,
         None | Some("manual") => Commits::Never,
         Some(_) => {
             query.fault("value_error", "commit", "use auto or manual");

@@ -86,12 +86,9 @@ pub(super) fn place_mark(lanes: &mut Lanes, retry_ms: usize) -> Vec<u8> {
 /// which disconnects among them gets all of them again.
 pub(super) fn gaps(lanes: &mut Lanes) -> Vec<u8> {
     let mut out = Vec::new();
-    for (topic, reason) in std::mem::take(&mut lanes.gaps) {
+    for gap in std::mem::take(&mut lanes.gaps) {
         out.extend_from_slice(b"event: gap\n");
-        write_data(
-            &mut out,
-            serde_json::json!({"topic": topic, "reason": reason}),
-        );
+        write_data(&mut out, gap);
     }
 
     if !out.is_empty() {
@@ -176,7 +173,7 @@ fn short_control(lanes: &mut Lanes, standings: &[Control<StreamStanding>]) -> Ve
         write_id(&mut out, lanes);
     }
 
-    let lag: u64 = standings.iter().map(|it| it.progress.lag).sum();
+    let lag: Option<u64> = standings.iter().map(|it| it.progress.lag).sum();
     let totals = Control {
         progress: serde_json::json!({"lag": lag}),
         held_back: NonZeroU64::new(lanes.iter().map(|lane| lane.held_back).sum()),
@@ -194,22 +191,18 @@ fn write_data(out: &mut Vec<u8>, data: impl Serialize) {
 
 fn standing(lane: &Lane) -> StreamStanding {
     let position = |(partition, next_offset, committed)| {
-        let known = lane.high_watermarks.get(&partition).copied();
-        let high_watermark: Offset = known.unwrap_or(next_offset);
-        Position {
-            partition,
-            next_offset,
-            committed,
-            high_watermark,
-            lag: high_watermark.saturating_sub(next_offset),
-        }
+        let high_watermark = lane.high_watermarks.get(&partition).copied();
+        Position::new(partition, next_offset, committed, high_watermark)
     };
 
     let partitions: Vec<Position> = lane.stream.cursors().into_iter().map(position).collect();
+    // A partition whose start could not be looked up is unavailable too.
+    let is_placed = lane.stream.unplaced().is_empty();
+    let lag: Option<u64> = partitions.iter().map(|position| position.lag).sum();
     StreamStanding {
         topic: lane.topic.name.to_string(),
         member_epoch: lane.stream.member_epoch().unwrap_or_default(),
-        lag: partitions.iter().map(|position| position.lag).sum(),
+        lag: lag.filter(|_| is_placed),
         partitions,
     }
 }
@@ -230,7 +223,7 @@ fn record(
     out.extend_from_slice(b"data: ");
     write_object(out);
 
-    if lanes.has_selector() {
+    if lanes.names_topics {
         // Reopen the object, to add the topic.
         out.pop();
         out.extend_from_slice(b",\"topic\":");
@@ -395,7 +388,7 @@ mod tests {
             .lines()
             .filter_map(|line| line.strip_prefix("id: "))
             .collect();
-        assert_eq!(ids, ["0:9,1:10@abc.1", "0:9,1:11@abc.1"]);
+        assert_eq!(ids, ["pSC@abc.1", "pSE@abc.1"]);
         assert_eq!(text.lines().count(), 8, "{text:?}");
         assert_eq!(lanes[0].stream.cursors(), [(0, 10, 9), (1, 12, 9)]);
     }
@@ -438,10 +431,10 @@ mod tests {
         let standing: StreamStanding = serde_json::from_str(data).unwrap();
         assert_eq!(
             (standing.lag, standing.partitions[0].high_watermark),
-            (4, 14)
+            (Some(4), Some(14))
         );
         assert!(
-            text.starts_with("event: control\nid: 0:9,1:9@abc.1\n"),
+            text.starts_with("event: control\nid: pSA@abc.1\n"),
             "{text}"
         );
     }

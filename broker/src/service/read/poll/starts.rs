@@ -4,14 +4,14 @@ use super::Assignment;
 use super::members::join_each;
 use crate::service::error::ServiceResult;
 use crate::service::groups::{behind, check_end, patterns};
-use crate::service::read::fetch::{Cursor, candidates, nobody};
+use crate::service::read::fetch::{Cursor, is_offline, nobody};
 use crate::service::read::offsets::find_offset;
-use crate::service::read::reader::{IN_FLIGHT_MAX, ReaderSession, Rewind, without_offsets};
+use crate::service::read::reader::{Committing, IN_FLIGHT_MAX, ReaderSession, without_offsets};
 use crate::service::router::concurrency::concurrently;
 use crate::service::topics::Topic;
 use pubsub_core::group::selectors::Matches;
 use pubsub_core::group::{Joined, Reader};
-use pubsub_core::ids::{Offset, TopicId, TopicPartition};
+use pubsub_core::ids::{Offset, TopicId};
 use pubsub_core::peer::Start;
 use pubsub_core::position::{Position, Resume};
 use pubsub_core::selector::Selector;
@@ -97,6 +97,11 @@ impl SelectedReader<'_> {
                     assignment
                         .cursors
                         .push(Cursor::of_reader(topic.id, partition, from, committed));
+
+                    let is_anonymous = self.session.who.reader == Reader::Anonymous;
+                    if is_committed || (is_anonymous && !is_first) {
+                        assignment.resumed.insert(topic.partition(partition)?);
+                    }
                 } else {
                     unstarted.push(Unstarted {
                         topic,
@@ -189,26 +194,13 @@ impl SelectedReader<'_> {
             return Ok(offset);
         }
         // The lookup would retry, and so delay the other partitions in every poll.
-        if self.is_offline(one) {
+        if is_offline(self.session.service, one.topic.partition(one.partition)?) {
             return Err(nobody(one.partition));
         }
 
         let lookup = find_offset(self.session.service, one.topic, one.partition, self.from);
         let found = timeout_at(until, lookup).await;
         found.unwrap_or_else(|_| Err(nobody(one.partition)))
-    }
-
-    /// Returns whether the metadata shows that no live replica can serve a partition.
-    fn is_offline(&self, one: &Unstarted<'_>) -> bool {
-        let at = TopicPartition {
-            topic: one.topic.id,
-            partition: one.partition,
-        };
-        self.session.service.broker.image().is_some_and(|image| {
-            image.partition(at).is_some_and(|entry| {
-                candidates(&image, entry, self.session.service.id, entry.leader, 0).is_empty()
-            })
-        })
     }
 
     async fn commit_start(
@@ -235,7 +227,7 @@ impl SelectedReader<'_> {
 
         let member_epoch = member_epoch.filter(|_| session.who.reader.group().is_some());
         let committed = session
-            .commit(at, offset, member_epoch, Rewind::Never, until)
+            .commit(at, offset, member_epoch, Committing::Implied, until)
             .await?;
         Ok(Cursor::of_reader(at.topic, at.partition, start, committed))
     }

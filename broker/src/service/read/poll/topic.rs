@@ -1,5 +1,6 @@
 //! Determines which partitions a poll of one topic reads, and where it starts in each.
 
+use super::Assignment;
 use crate::service::error::{ServiceError, ServiceResult, group as group_error};
 use crate::service::groups::behind;
 use crate::service::read::fetch::Cursor;
@@ -89,12 +90,12 @@ impl OneTopic {
     }
 
     /// Returns the reader's current positions. For a group, also joins it or renews the membership.
-    pub(super) async fn cursors(
+    pub(super) async fn assign(
         &self,
         session: ReaderSession<'_>,
         topic: &Topic,
         deadline: Instant,
-    ) -> ServiceResult<Vec<Cursor>> {
+    ) -> ServiceResult<Assignment> {
         let reader = &session.who.reader;
         let mut how = Joining::default();
         if reader.group().is_none() && self.from.is_past_loss(topic) {
@@ -133,7 +134,17 @@ impl OneTopic {
             let from = self.from.of(partition).unwrap_or(behind(committed));
             Cursor::of_reader(topic.id, partition, from, committed)
         };
-        Ok(partitions.into_iter().map(cursor).collect())
+        let cursors: Vec<Cursor> = partitions.into_iter().map(cursor).collect();
+
+        // A reader that goes back to offset 0 after a commit asks for whatever is left.
+        let is_resumed = |cursor: &&Cursor| {
+            cursor.committed < 0 && joined.positioned.contains(&cursor.at.partition)
+        };
+        Ok(Assignment {
+            resumed: cursors.iter().filter(is_resumed).map(|it| it.at).collect(),
+            cursors,
+            ..Assignment::default()
+        })
     }
 }
 

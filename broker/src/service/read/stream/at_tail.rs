@@ -28,7 +28,7 @@ const NEAR_END_OFFSETS: Offset = 500;
 /// The shortest time between a stream's attempts to subscribe at the end of its topics. It also
 /// follows a success, because a tail can end at once, such as on a broker without contact.
 const SUBSCRIBE_PAUSE: Duration = Duration::from_secs(1);
-/// The shortest time between commits. Otherwise a record would cause one for every subscriber.
+/// The pause before a commit that has failed is repeated.
 const COMMIT_EVERY: Duration = Duration::from_secs(1);
 
 /// A stream's subscriptions to the tails of all its topics.
@@ -94,7 +94,7 @@ impl Follower {
         if self.wanted.commits == Commits::Never {
             return self.control_at;
         }
-        let at = self.next_control_at().min(self.renew_at);
+        let at = self.control_at.min(self.renew_at);
         self.next_commit_at()
             .map_or(at, |commit_at| commit_at.min(at))
     }
@@ -219,7 +219,7 @@ impl Follower {
     }
 
     /// Makes the stream read from the log, starting after the last record that it has sent.
-    fn abandon_tails(&mut self) {
+    pub(super) fn abandon_tails(&mut self) {
         self.at_tail = None;
         self.last_read = LastRead::None;
         self.renew_at = Instant::now();

@@ -1,7 +1,7 @@
-//! Decides which events of a stream carry an id, and in which form.
+//! Decides which events of a stream carry an id.
 
 use crate::clock::trusted_ms;
-use pubsub_core::group::stream::{IdForm, append_time};
+use pubsub_core::group::stream::append_time;
 
 /// The bytes of ids that a short `control` event carries on average.
 const ID_BYTES_PER_CONTROL: usize = 50;
@@ -13,7 +13,7 @@ const RECORDS_WITHOUT_ID_MAX: u32 = 50;
 pub(crate) enum Format {
     #[default]
     Full,
-    /// Ids are packed, and `control` events are short.
+    /// `control` events are short, and not all of them have an id.
     Compact,
     /// Most records also have no id, so the client must track its position.
     Minimal,
@@ -23,8 +23,10 @@ pub(crate) enum Format {
 #[derive(Default)]
 pub(crate) struct Ids {
     pub(crate) format: Format,
-    /// Whether any broker could resume this stream from a packed id with appended records.
-    can_pack: bool,
+    /// A client cannot append records to the id of a selector.
+    has_selector: bool,
+    /// Whether ids end in a time. Brokers before 0.6.0 cannot parse one in the id of a selector.
+    pub(super) has_time: bool,
     /// The time that ids hold instead of the current one. See `Doubt`.
     pub(super) doubted_ms: Option<i64>,
     /// The last id that was sent, without its time, unless the format is [`Format::Full`].
@@ -34,39 +36,30 @@ pub(crate) struct Ids {
 }
 
 impl Ids {
-    pub(super) fn new(format: Format, can_pack: bool) -> Self {
+    pub(super) fn new(format: Format, has_selector: bool) -> Self {
         Self {
             format,
-            can_pack,
+            has_selector,
             ..Self::default()
         }
     }
 
-    pub(super) fn form(&self) -> IdForm {
-        if self.can_pack && self.format != Format::Full {
-            IdForm::Packed
-        } else {
-            IdForm::Listed
-        }
-    }
-
-    /// Notes that an id is about to be sent, and adds the time to a packed one.
+    /// Notes that an id is about to be sent, and adds the time to it.
     pub(crate) fn prepare(&mut self, id: &mut String) {
-        if self.format == Format::Full {
-            return;
+        if self.format != Format::Full {
+            self.sent.clone_from(id);
+            self.records_without = 0;
+            self.controls_without = 0;
         }
-        self.sent.clone_from(id);
-        self.records_without = 0;
-        self.controls_without = 0;
 
-        if self.can_pack && !id.is_empty() {
+        if self.has_time && !id.is_empty() {
             append_time(id, self.doubted_ms.unwrap_or_else(trusted_ms));
         }
     }
 
     /// Counts a record, and returns whether it needs an id.
     pub(crate) fn is_due_with_record(&mut self) -> bool {
-        let may_append = self.can_pack && !self.sent.is_empty() && self.doubted_ms.is_none();
+        let may_append = !self.has_selector && !self.sent.is_empty() && self.doubted_ms.is_none();
         if self.format != Format::Minimal || !may_append {
             return true;
         }

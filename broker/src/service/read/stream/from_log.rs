@@ -1,6 +1,6 @@
 //! A stream that reads from the log itself, within the memory budget.
 
-use super::lanes::{Gap, Lane};
+use super::lanes::Lane;
 use super::{Event, Follower};
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::read::fetch::rotation::Filled;
@@ -13,6 +13,7 @@ use pubsub_core::group::stream::Commits;
 use pubsub_core::ids::Offset;
 use pubsub_core::peer::Start;
 use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::wire::gap::GapReason;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -36,8 +37,7 @@ pub(super) enum LastRead {
 
 impl Follower {
     pub(super) async fn next_from_log(&mut self) -> ServiceResult<Event> {
-        let is_giving_up = |lane: &Lane| lane.stream.is_giving_up();
-        if Instant::now() >= self.renew_at || self.lanes.iter().any(is_giving_up) {
+        if Instant::now() >= self.renew_at {
             let stored = self.commit().await?;
             self.note_commits(stored);
 
@@ -60,7 +60,7 @@ impl Follower {
             return Ok(Event::Nothing);
         }
 
-        // Read the next records while the previous ones are being committed.
+        // Read the next records while the start or the confirmed id is being committed.
         let (filled, stored) = tokio::join!(self.read(), self.commit());
         self.note_commits(stored?);
 
@@ -113,7 +113,7 @@ impl Follower {
                 Ok((from, keep)) => {
                     stream.begin(partition, from, keep);
                     if is_late && from > 0 && self.wanted.start == Start::Latest {
-                        self.lanes.note_gap(index, Gap::LateStart);
+                        self.lanes.note_gap(index, GapReason::LateStart);
                     }
                 }
                 Err(error) => tracing::debug!(%error, "could not look up where a stream starts"),
@@ -142,7 +142,7 @@ impl Follower {
 
     /// Returns when the next renewal, control event or retry is due.
     fn read_deadline(&self) -> Instant {
-        let mut until = self.renew_at.min(self.next_control_at());
+        let mut until = self.renew_at.min(self.control_at);
         if self.lanes.has_selector() {
             until = until.min(Instant::now() + SELECT_EVERY);
         }
@@ -178,7 +178,7 @@ impl Follower {
 
         let mut cursors = self.cursors();
         if let Some(doubt) = &self.doubt {
-            cursors.retain(|cursor| !doubt.holds_back(cursor.at.partition));
+            cursors.retain(|cursor| !doubt.holds_back(cursor.at));
         }
         if cursors.is_empty() {
             self.session().pause(until).await;
@@ -221,8 +221,17 @@ impl Follower {
     /// 422 if the stream is far past the end in all partitions; 503 if this broker is cut off.
     fn note_read(&mut self, filled: &Filled) -> ServiceResult<()> {
         let pages = &filled.pages;
+        for (cursor, _) in &filled.failed {
+            if let Some(lane) = self.lanes.index_of(cursor.at.topic) {
+                let high_watermarks = &mut self.lanes[lane].high_watermarks;
+                high_watermarks.remove(&cursor.at.partition);
+            }
+        }
         if pages.is_empty() {
             self.last_read = LastRead::Failed;
+            for lane in self.lanes.iter_mut() {
+                lane.high_watermarks.clear();
+            }
             return self.require_contact();
         }
 

@@ -2,24 +2,26 @@
 //!
 //! Invariant F3: a client learns of a gap before it gets an id that lies past the gap.
 
-use super::Follower;
-use super::lanes::Gap;
+use super::{Event, Follower};
 use crate::clock::trusted_ms;
 use crate::service::Service;
 use crate::service::error::{ServiceResult, unreadable};
 use crate::service::read::fetch::rotation::Filled;
 use crate::service::read::fetch::{Cursor, nobody};
 use crate::service::read::offsets::{ask_replicas, end_of};
+use crate::service::read::overwritten::Overwritten;
 use crate::service::router::Operation;
 use crate::service::router::attempts::Destination;
 use crate::service::topics::Topic;
 use futures::future::join_all;
 use pubsub_core::compaction::expiry::Expiry;
 use pubsub_core::feature::Feature;
+use pubsub_core::group::stream::Commits;
 use pubsub_core::ids::BrokerId;
 use pubsub_core::peer::Start;
 use pubsub_core::peer::request::LacksTombstones;
 use pubsub_core::record::Batch;
+use pubsub_core::wire::gap::GapReason;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -29,6 +31,60 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const SEARCH_BYTES_MAX: usize = 1 << 20;
 
 impl Follower {
+    /// Notes a gap if a doubted id is past the end of a log, or may cover a newer record.
+    pub(super) async fn verify_resumed_id(&mut self) {
+        let Some(doubt) = &mut self.doubt else {
+            return;
+        };
+        let topics = Vec::from_iter(self.lanes.iter().map(|lane| lane.topic.clone()));
+        let overwritten = Box::pin(doubt.verify(&self.service, &topics)).await;
+        self.lanes.ids.doubted_ms = doubt.written_ms();
+        if self.lanes.ids.doubted_ms.is_none() {
+            self.doubt = None;
+        }
+
+        for Overwritten { at, log_end } in overwritten {
+            let Some(lane) = self.lanes.index_of(at.topic) else {
+                continue;
+            };
+            self.lanes.note_gap(lane, GapReason::Truncated);
+            if self.wanted.commits != Commits::Never {
+                self.return_to_commit(lane, at.partition);
+            } else if self.lanes[lane].stream.next_offset(at.partition) > Some(log_end) {
+                self.lanes[lane].stream.truncated_to(at.partition, log_end);
+            }
+        }
+    }
+
+    /// Notes a gap in each topic that has had an unclean election since the last call. Returns the
+    /// event to send, which is `event` unless that has records from a position that was given up.
+    pub(super) fn announce_losses(&mut self, event: Event) -> Event {
+        let topics = self.lanes.iter().map(|lane| lane.topic.id);
+        let mut is_repositioned = false;
+        for topic in self.losses.take_new(topics) {
+            let Some(lane) = self.lanes.index_of(topic) else {
+                continue;
+            };
+            self.lanes.note_gap(lane, GapReason::Truncated);
+            if self.wanted.commits != Commits::Never {
+                for partition in 0..self.lanes[lane].topic.partitions() {
+                    self.return_to_commit(lane, partition);
+                }
+                is_repositioned = true;
+            }
+        }
+
+        match event {
+            Event::Records(_) | Event::Shared { .. } if is_repositioned => Event::Nothing,
+            event => event,
+        }
+    }
+
+    fn return_to_commit(&mut self, lane: usize, partition: u32) {
+        self.lanes.return_to_commit(lane, partition);
+        self.abandon_tails();
+    }
+
     /// Compares the stream's positions with the bounds of the logs that it has just read.
     pub(super) async fn check_bounds(&mut self, filled: &mut Filled) {
         for (cursor, page) in &mut filled.pages {
@@ -40,7 +96,7 @@ impl Follower {
                 .stream
                 .deleted_below(page.partition, log_start)
             {
-                self.lanes.note_gap(lane, Gap::Deleted);
+                self.lanes.note_gap(lane, GapReason::Deleted);
             }
 
             // A reader may choose to wait for a future offset.
@@ -55,7 +111,7 @@ impl Follower {
             {
                 self.lanes[lane].stream.truncated_to(page.partition, end);
                 page.from = end;
-                self.lanes.note_gap(lane, Gap::Truncated);
+                self.lanes.note_gap(lane, GapReason::Truncated);
             }
         }
     }
@@ -107,7 +163,7 @@ impl Follower {
         let checks = join_all(due.clone().into_iter().map(check)).await;
         for ((lane, ..), lacks) in due.into_iter().zip(checks) {
             if lacks {
-                self.lanes.note_gap(lane, Gap::Compacted);
+                self.lanes.note_gap(lane, GapReason::Compacted);
             }
         }
     }

@@ -8,9 +8,10 @@ use pubsub_core::compaction::expiry::Expiry;
 use pubsub_core::group::Reader;
 use pubsub_core::group::selectors::{Limit, Matches};
 use pubsub_core::group::stream::{Commits, EventId, Stream};
-use pubsub_core::ids::{Offset, TopicId, TopicName, TopicPartition};
+use pubsub_core::ids::{Offset, TopicId, TopicPartition};
 use pubsub_core::position::{Position, Resume};
 use pubsub_core::selector::Selector;
+use pubsub_core::wire::gap::{Gap, GapReason};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::ops::{Deref, DerefMut};
@@ -21,26 +22,11 @@ const PARTITIONS_PER_SLOT: usize = 64;
 /// A topic needs about as much memory as this many partitions.
 const PARTITIONS_PER_TOPIC: usize = 8;
 
-/// Why a stream may have missed records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Gap {
-    /// Retention or a purge has deleted offsets that the stream had not reached.
-    Deleted,
-    /// Tombstones that the stream had not reached may have expired.
-    Compacted,
-    /// The log may have lost records that the stream had passed.
-    Truncated,
-    /// The topic was recreated or restored, or a selector has lost it.
-    Replaced,
-    /// The end of a partition was found only after the stream had started there.
-    LateStart,
-}
-
 /// One topic of a stream.
 pub(crate) struct Lane {
     pub(crate) topic: Topic,
     pub(crate) stream: Stream,
+    /// Lacks the partitions that are unavailable.
     pub(crate) high_watermarks: BTreeMap<u32, Offset>,
     /// The number of offsets that wait for an open transaction.
     pub(crate) held_back: u64,
@@ -137,8 +123,10 @@ pub(crate) struct Lanes {
     lanes: Vec<Lane>,
     selected: Option<Box<Selected>>,
     pub(crate) ids: Ids,
-    /// The gaps to announce before anything else, each with its topic if that is known.
-    pub(crate) gaps: BTreeSet<(Option<TopicName>, Gap)>,
+    /// Whether each record names its topic, because there are several or the client commits.
+    pub(crate) names_topics: bool,
+    /// The gaps to announce before anything else.
+    pub(crate) gaps: BTreeSet<Gap>,
 }
 
 impl From<Lane> for Lanes {
@@ -162,10 +150,10 @@ impl Lanes {
         if let (Some(id), Some(inherited)) = (&mut id, &topic.entry.mirroring.inherited)
             && id.inherit(topic.id, inherited)
         {
-            gap = Some(Gap::Truncated);
+            gap = Some(GapReason::Truncated);
         }
         if id.as_ref().is_some_and(|id| id.is_foreign_to(topic.id)) {
-            gap = Some(Gap::Replaced);
+            gap = Some(GapReason::Replaced);
         }
 
         let counted = id.as_ref().and_then(|id| id.partitions_of(topic.id));
@@ -189,7 +177,7 @@ impl Lanes {
             partitions = partitions.min(topic.partitions());
             let undone = resumed.split_off(&topic.partitions());
             if undone.values().any(|last| *last >= 0) {
-                gap = Some(Gap::Truncated);
+                gap = Some(GapReason::Truncated);
             }
         }
 
@@ -201,9 +189,17 @@ impl Lanes {
         lanes
     }
 
-    pub(super) fn note_gap(&mut self, lane: usize, gap: Gap) {
-        self.gaps
-            .insert((Some(self.lanes[lane].topic.name.clone()), gap));
+    pub(super) fn note_gap(&mut self, lane: usize, reason: GapReason) {
+        self.gaps.insert(self.lanes[lane].topic.gap(reason));
+    }
+
+    /// See [`Stream::return_to_commit`].
+    pub(super) fn return_to_commit(&mut self, lane: usize, partition: u32) {
+        let Lane { topic, stream, .. } = &mut self.lanes[lane];
+        stream.return_to_commit(partition);
+        if let Some(selected) = &mut self.selected {
+            selected.resumed.set(topic.id, partition, None);
+        }
     }
 
     /// Returns a selector's lanes, of which there are none before [`Self::select`].
@@ -231,7 +227,7 @@ impl Lanes {
         self.selected.as_deref()
     }
 
-    /// Returns whether the stream has a selector, so that each record must name its topic.
+    /// Returns whether the stream has a selector.
     pub(crate) fn has_selector(&self) -> bool {
         self.selected.is_some()
     }
@@ -257,7 +253,7 @@ impl Lanes {
         for topic in &selection.topics {
             let inherited = topic.entry.mirroring.inherited.as_ref();
             if inherited.is_some_and(|it| selected.resumed.is_ahead_of(it)) {
-                self.gaps.insert((Some(topic.name.clone()), Gap::Truncated));
+                self.gaps.insert(topic.gap(GapReason::Truncated));
             }
         }
         selection.inherit(&mut selected.resumed);
@@ -275,7 +271,7 @@ impl Lanes {
         let ids: Vec<TopicId> = topics.iter().map(|topic| topic.id).collect();
         if std::mem::take(&mut selected.is_first) && selected.resumed.has_lost_topics(version, &ids)
         {
-            self.gaps.insert((None, Gap::Replaced));
+            self.gaps.insert(Gap::new(None, GapReason::Replaced));
         }
         selected.resumed.retain_selected(version, &ids);
         selected.version = Some(version);
@@ -290,8 +286,9 @@ impl Lanes {
 
         // If a topic returns, `from` must not skip what was published in the meantime.
         selected.first_topics.retain(|id, _| !open.contains_key(id));
-        let lost = open.into_values().map(|lane| Some(lane.topic.name));
-        self.gaps.extend(lost.map(|name| (name, Gap::Replaced)));
+        let lost = open.into_values();
+        self.gaps
+            .extend(lost.map(|lane| lane.topic.gap(GapReason::Replaced)));
     }
 
     /// Says which matching topics the stream does not read, and why.
@@ -321,7 +318,7 @@ impl Lanes {
     /// position is too large for an id.
     pub(crate) fn write_id(&self, out: &mut String) {
         let Some(selected) = &self.selected else {
-            return self.lanes[0].stream.write_id(out, self.ids.form());
+            return self.lanes[0].stream.write_id(out);
         };
         if !selected.has_ids {
             return;

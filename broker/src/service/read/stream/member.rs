@@ -5,13 +5,14 @@ use super::Follower;
 use super::lanes::Lane;
 use crate::service::error::{ServiceError, ServiceResult, topic_not_found};
 use crate::service::read::reader::{
-    COORDINATOR_WAIT, IN_FLIGHT_MAX, Joining, RENEW_EVERY, Rewind, STANDBY_PAUSE, without_offsets,
+    COORDINATOR_WAIT, Committing, IN_FLIGHT_MAX, Joining, RENEW_EVERY, STANDBY_PAUSE,
+    without_offsets,
 };
 use crate::service::router::attempts::Destination;
 use crate::service::router::concurrency::concurrently;
 use crate::service::topics::Topic;
 use futures::future::join_all;
-use pubsub_core::group::stream::{Commits, Readable, Rebalanced};
+use pubsub_core::group::stream::{Readable, Rebalanced};
 use pubsub_core::group::{Held, Reader};
 use pubsub_core::ids::TopicPartition;
 use pubsub_core::limits::GROUP_SESSION_MS;
@@ -180,12 +181,9 @@ impl Follower {
             partition,
         };
         let epoch = stream.member_epoch().filter(|_| self.is_member());
-        // With manual commits, the stream itself commits only the start offset.
-        let rewind = match self.wanted.commits {
-            Commits::Manual => Rewind::Never,
-            Commits::Auto | Commits::Never => Rewind::Allowed,
-        };
-        let commit = self.session().commit(at, offset, epoch, rewind, until);
+        let commit = self
+            .session()
+            .commit(at, offset, epoch, Committing::Implied, until);
         commit.await.map(drop)
     }
 

@@ -264,6 +264,7 @@ impl Life {
             offset,
             member_epoch,
             again: false,
+            needs_join: false,
             instance: None,
             annotation: None,
             transaction: None,

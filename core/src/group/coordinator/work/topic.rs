@@ -185,8 +185,16 @@ impl Topic {
         {
             self.turn = receipt.partition;
         }
+
+        // A result without jobs is not sent.
+        let expired = if taken.is_empty() {
+            Vec::new()
+        } else {
+            take_expired(&mut self.queues)
+        };
         Worked {
             taken,
+            expired,
             ack_wait_ms: terms.ack_wait_ms,
             ..Worked::default()
         }
@@ -379,6 +387,7 @@ impl Topic {
                 ack_wait_ms: taker.take.ack_wait_ms.unwrap_or(self.settings.ack_wait_ms),
                 paused: self.settings.paused,
                 blocked: blocked.clone(),
+                expired: take_expired(&mut self.queues),
             };
             timed_out.push((taker.ticket, worked));
             false
@@ -499,4 +508,12 @@ impl Topic {
     pub(super) fn is_in_use(&self) -> bool {
         self.has_takers() || self.queues.values().any(Queue::is_out)
     }
+}
+
+/// Returns the partitions in which jobs have expired since the last call, and how many.
+fn take_expired(queues: &mut BTreeMap<u32, Queue>) -> Vec<(u32, u64)> {
+    let counts = queues
+        .iter_mut()
+        .map(|(partition, queue)| (*partition, queue.take_expired()));
+    counts.filter(|(_, count)| *count > 0).collect()
 }

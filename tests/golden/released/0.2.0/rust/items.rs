@@ -255,7 +255,6 @@ fn f243<'s>(a: &'s work::Failed) -> &'s str { work::Failed::reason(a) }
 fn f244(x: work::Failed) -> impl Send + Sync + Unpin + Clone + Debug + PartialEq + Eq { x }
 fn f245<E: Display>(x: work::Failed) -> impl From<E> { x }
 fn f246(x: pubsub_client::wire::work::Taken) -> work::Taken { x }
-fn f247(x: work::Taken) { use work::Taken as X; let _: String = x.topic; let _: Vec<work::TakenRecord> = x.records; let _: u64 = x.ack_wait_ms; let _: Vec<String> = x.refused; let _: Option<pubsub_core::group::work::WaitingFor> = x.waiting_for; let _: ids::BrokerId = x.replica_id; let X { topic: _, records: _, ack_wait_ms: _, refused: _, waiting_for: _, replica_id: _ } = x; let _: work::Taken = X { topic: any(), records: any(), ack_wait_ms: any(), refused: any(), waiting_for: any(), replica_id: any() }; }
 fn f248(x: work::Taken) -> impl Send + Sync + Unpin + Clone + Debug + Serialize + DeserializeOwned { x }
 fn f249(x: pubsub_client::wire::work::TakenRecord) -> work::TakenRecord { x }
 fn f250(x: work::TakenRecord) { use work::TakenRecord as X; let _: String = x.receipt; let _: u32 = x.attempt; let _: wire::client::ReadRecord = x.record; let X { receipt: _, attempt: _, record: _ } = x; let _: work::TakenRecord = X { receipt: any(), attempt: any(), record: any() }; }

@@ -37,12 +37,18 @@ impl Wanted {
 }
 
 /// A reader without stored offsets.
+#[derive(Clone)]
 pub(super) struct Reader {
     pub(super) wanted: Wanted,
-    /// Whether it starts over if its position has lost its meaning.
+    /// Whether it starts over if its topic is replaced. Every reader does after a truncation.
     is_page: bool,
     /// The next offset, by topic and partition.
     next: BTreeMap<(usize, usize), usize>,
+    /// The end of each partition when the reader last had all its required records. Its position
+    /// may lie beyond the others, so it need not get them if a rollback brings them back.
+    passed: BTreeMap<(usize, usize), usize>,
+    /// The reader as it was when a topic was first replaced after the snapshot, by topic.
+    before_replacement: BTreeMap<usize, Reader>,
     /// The poll's position or the stream's last event id.
     pub(super) resume_at: String,
     /// The log start of each partition when a stream last announced a gap in its topic.
@@ -59,6 +65,8 @@ impl Reader {
         Self {
             wanted,
             next: BTreeMap::new(),
+            passed: BTreeMap::new(),
+            before_replacement: BTreeMap::new(),
             resume_at: String::new(),
             is_page: false,
             excused: BTreeMap::new(),
@@ -89,8 +97,60 @@ impl Reader {
     /// Returns the unread records that compaction cannot have removed.
     pub(super) fn required(&self, run: &Run, topic: usize) -> Vec<Position> {
         let mut positions = self.unread(run, topic);
-        positions.retain(|position| !run.topics[topic].record(*position).removable);
+        positions.retain(|&(partition, offset)| {
+            let passed = self.passed.get(&(topic, partition)).copied();
+            offset >= passed.unwrap_or(0)
+                && !run.topics[topic].record((partition, offset)).removable
+        });
         positions
+    }
+
+    /// Notes that the reader has all the required records of `topics`.
+    pub(super) fn note_caught_up(&mut self, run: &Run, topics: &[usize]) {
+        for &topic in topics {
+            for (partition, log) in run.topics[topic].partitions.iter().enumerate() {
+                let end = log.visible_end().max(log.start);
+                self.passed.insert((topic, partition), end);
+            }
+        }
+    }
+
+    /// Drops all that the reader knows of a topic, which a gap must announce if it had read any.
+    fn forget(&mut self, topic: usize) {
+        if self.next.keys().any(|(other, _)| *other == topic) {
+            self.replaced.insert(topic);
+        }
+        for offsets in [&mut self.next, &mut self.passed, &mut self.excused] {
+            offsets.retain(|(other, _), _| *other != topic);
+        }
+        self.values.retain(|(other, ..)| *other != topic);
+    }
+
+    /// Expects what follows from the reader's position once a topic is back at `snapshot`.
+    fn roll_back(&mut self, topic: usize, snapshot: &Topic) {
+        if let Some(before) = self.before_replacement.remove(&topic) {
+            self.forget(topic);
+            // A position that has not changed since then has its meaning again.
+            if before.resume_at == self.resume_at {
+                let of_topic = |((other, _), _): &((usize, usize), usize)| *other == topic;
+                self.next.extend(before.next.into_iter().filter(of_topic));
+                self.passed
+                    .extend(before.passed.into_iter().filter(of_topic));
+                if !before.replaced.contains(&topic) {
+                    self.replaced.remove(&topic);
+                }
+            }
+        }
+
+        self.values.retain(|(other, ..)| *other != topic);
+        self.excused
+            .extend(self.passed.iter().filter(|((other, _), _)| *other == topic));
+        for offsets in [&mut self.next, &mut self.passed, &mut self.excused] {
+            for ((_, partition), offset) in offsets.range_mut((topic, 0)..(topic + 1, 0)) {
+                let log = snapshot.partitions.get(*partition);
+                *offset = log.map_or(0, |log| log.records.len()).min(*offset);
+            }
+        }
     }
 
     pub(super) fn expects_more(&self, run: &Run, topics: &[usize]) -> bool {
@@ -98,7 +158,7 @@ impl Reader {
         topics.any(|topic| !self.required(run, *topic).is_empty())
     }
 
-    /// Notes a `gap` event. Returns whether the reader starts over, as a page does that reloads.
+    /// Notes a gap. Returns whether the reader starts over, as a page does that reloads.
     pub(super) fn note_gap(&mut self, run: &Run, gap: &Value) -> bool {
         let reason = gap["reason"].as_str().unwrap_or_default();
         self.gap_reasons.insert(reason.to_owned());
@@ -113,10 +173,13 @@ impl Reader {
             }
         }
 
-        let reloads = self.is_page && ["truncated", "replaced"].contains(&reason);
+        let reloads = reason == "truncated" || (self.is_page && reason == "replaced");
         if reloads {
             self.next.clear();
+            self.passed.clear();
             self.excused.clear();
+            self.values.clear();
+            self.replaced.clear();
             self.resume_at.clear();
         }
         reloads
@@ -191,7 +254,7 @@ impl Reader {
 pub(super) struct Followers {
     /// Pairs of a poll's reader and a stream's, of a pattern.
     pub(super) of_pattern: [[Reader; 2]; 2],
-    /// The streams with short ids of each topic.
+    /// The streams of each topic, one with full events and one with short ones.
     pub(super) pages: [[Reader; 2]; TOPICS],
 }
 
@@ -205,37 +268,34 @@ impl Default for Followers {
 }
 
 impl Followers {
+    fn readers(&mut self) -> impl Iterator<Item = &mut Reader> {
+        self.of_pattern.iter_mut().chain(&mut self.pages).flatten()
+    }
+
     /// Notes that a topic was recreated or restored, so that the readers must get it from its start.
     pub(super) fn forget(&mut self, topic: usize) {
-        for reader in self.of_pattern.iter_mut().chain(&mut self.pages).flatten() {
-            if reader.next.keys().any(|(other, _)| *other == topic) {
-                reader.replaced.insert(topic);
-            }
-            reader.next.retain(|(other, _), _| *other != topic);
-            reader.excused.retain(|(other, _), _| *other != topic);
-            reader.values.retain(|(other, ..)| *other != topic);
+        for reader in self.readers() {
+            let before = Reader {
+                before_replacement: BTreeMap::new(),
+                ..reader.clone()
+            };
+            reader.before_replacement.entry(topic).or_insert(before);
+            reader.forget(topic);
         }
     }
 
-    /// Notes that all volumes are rolled back. A page must then get every new record, or a gap. The
-    /// other readers start over, because their positions cannot show a rollback.
-    pub(super) fn roll_back(&mut self, from: &[Topic], to: &[Topic]) {
-        self.of_pattern = Self::default().of_pattern;
+    /// Notes that all volumes are copied, so that a rollback undoes no earlier replacement.
+    pub(super) fn note_snapshot(&mut self) {
+        self.readers()
+            .for_each(|reader| reader.before_replacement.clear());
+    }
 
-        for ((pages, from), to) in self.pages.iter_mut().zip(from).zip(to) {
-            // The model does not know whether a page's id lies before or after records that return.
-            let mut logs = from.partitions.iter().zip(&to.partitions);
-            let revives =
-                from.compact != to.compact || logs.any(|(from, to)| to.start < from.start);
-            for page in pages {
-                if revives || page.next.is_empty() {
-                    *page = Reader::page(page.wanted);
-                }
-                page.values.clear();
-                for ((_, partition), next) in &mut page.next {
-                    let log = to.partitions.get(*partition);
-                    *next = log.map_or(0, |log| log.records.len()).min(*next);
-                }
+    /// Notes that all volumes are rolled back. Every reader keeps its position, and must get each
+    /// new record, or a gap.
+    pub(super) fn roll_back(&mut self, snapshot: &[Topic]) {
+        for reader in self.readers() {
+            for (topic, model) in snapshot.iter().enumerate() {
+                reader.roll_back(topic, model);
             }
         }
     }

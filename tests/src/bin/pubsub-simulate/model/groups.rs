@@ -42,7 +42,12 @@ impl Run {
         let metadata = match protocol {
             Protocol::Http => {
                 let name = &self.topics[topic].name;
-                let body = json!({"topic": name, "group_id": self.group, "partition": partition, "offset": offset});
+                let path = format!("/topics/{name}/records?partition={partition}&from=latest");
+                let page = self.caller.get(self.via, &path).await?;
+                let body = json!({
+                    "topic": name, "topic_id": page["topic_id"], "group_id": self.group,
+                    "partition": partition, "offset": offset,
+                });
                 self.commit_over_http(topic, &body).await?;
                 String::new()
             }

@@ -143,9 +143,9 @@ impl Run {
                 .context("in a stream of a pattern")?;
         }
         for (topic, pages) in followers.pages.iter_mut().enumerate() {
-            for page in pages {
+            for (page, format) in pages.iter_mut().zip(["full", "compact"]) {
                 let (name, query) = (&self.topics[topic].name, page.wanted.query());
-                let path = format!("/topics/{name}/stream?format=compact{query}");
+                let path = format!("/topics/{name}/stream?format={format}{query}");
                 self.stream(page, &path, &[topic])
                     .await
                     .context("in the stream of a page")?;
@@ -235,26 +235,29 @@ impl Run {
                 path = format!("{path}&position={}", reader.resume_at);
             }
             let page = self.page(&path, reader.expects_more(self, topics)).await?;
+            let mut gaps = items(&page["gaps"]).iter();
+            if gaps.any(|gap| reader.note_gap(self, gap)) {
+                continue;
+            }
             for found in items(&page["records"]) {
                 reader.receive(self, self.topic_among(topics, found)?, found)?;
             }
 
             reader.resume_at = page["position"].as_str().context("no position")?.to_owned();
             if !reader.expects_more(self, topics) {
+                reader.note_caught_up(self, topics);
                 return Ok(());
             }
         }
     }
 
-    /// Reads one page. If it must have records, waits for them, because a follower learns of a
-    /// commit later than the leader.
+    /// Reads one page. If it must have records, waits for them or a gap, because a follower learns
+    /// of a commit later than the leader.
     async fn page(&self, path: &str, has_records: bool) -> Result<Value> {
         until("the wanted records", async || {
             let page = self.caller.get(self.via, path).await?;
-            ensure!(
-                !has_records || !items(&page["records"]).is_empty(),
-                "{page}"
-            );
+            let is_empty = items(&page["records"]).is_empty() && page["gaps"].is_null();
+            ensure!(!has_records || !is_empty, "{page}");
             Ok(page)
         })
         .await
@@ -341,6 +344,7 @@ impl Run {
             reader.check_announced(self, topic, &data)?;
             reader.receive(self, topic, &data)?;
         }
+        reader.note_caught_up(self, topics);
         Ok(())
     }
 }

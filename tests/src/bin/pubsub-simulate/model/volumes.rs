@@ -123,6 +123,7 @@ impl Run {
             .faults
             .while_stopped(&cluster.ids(), |id| cluster.copy_volume(id))
             .await?;
+        self.followers.note_snapshot();
         self.snapshot = Some(Snapshot {
             topics: self.topics.clone(),
             granted: self.granted.clone(),
@@ -147,7 +148,7 @@ impl Run {
             .while_stopped(&cluster.ids(), |id| cluster.roll_volume_back(id))
             .await?;
 
-        self.followers.roll_back(&self.topics, &topics);
+        self.followers.roll_back(&topics);
         self.topics = topics;
         self.granted = granted;
         self.sqs = sqs;

@@ -1,0 +1,114 @@
+//! Finds out whether a poll's reader may have missed records (F3).
+
+use super::Poll;
+use crate::clock::trusted_ms;
+use crate::service::read::fetch::nobody;
+use crate::service::read::fetch::rotation::Filled;
+use crate::service::read::overwritten::Overwritten;
+use pubsub_core::feature::Feature;
+use pubsub_core::group::Reader;
+use pubsub_core::ids::{Offset, TopicPartition};
+use pubsub_core::position::{Position, Resume};
+use pubsub_core::wire::gap::{Gap, GapReason};
+use std::collections::BTreeMap;
+
+impl Poll<'_> {
+    /// Notes the partitions whose log starts after the offset that the reader needs.
+    pub(super) fn note_deleted(&mut self, filled: &Filled) {
+        // A read with a filter moves its own cursors.
+        let cursors = self.assignment.cursors.iter();
+        let starts: BTreeMap<TopicPartition, Offset> = cursors.map(|it| (it.at, it.from)).collect();
+
+        for (cursor, page) in &filled.pages {
+            let from = starts.get(&cursor.at).copied().unwrap_or(cursor.from);
+            let missed = page.log_start.min(page.from).saturating_sub(from);
+            // A new reader starts at offset 0 to get the oldest record that is left.
+            let has_position = from > 0 || self.assignment.resumed.contains(&cursor.at);
+            if missed > 0
+                && has_position
+                && let Some(topic) = self.topics.iter().find(|it| it.id == cursor.at.topic)
+            {
+                let gap = Gap::deleted(topic.name.as_str(), page.partition, missed);
+                self.gaps.insert(gap);
+            }
+        }
+    }
+
+    /// Verifies the position that the reader of a selector has sent, if logs may have lost records
+    /// since it was written.
+    pub(super) async fn verify(&mut self, position: &mut Position) {
+        if std::mem::take(&mut self.is_position_unchecked) {
+            let (doubt, gaps) = self.losses.doubt_position(&self.topics, position);
+            self.doubt = doubt;
+            self.gaps.extend(gaps);
+        }
+        let Some(doubt) = &mut self.doubt else {
+            return;
+        };
+
+        let overwritten = doubt.verify(self.session.service, &self.topics).await;
+        for Overwritten { at, log_end } in overwritten {
+            self.note_truncated(position, at, log_end);
+        }
+    }
+
+    /// Reads nothing from the partitions that could not be verified.
+    pub(super) fn hold_back_unverified(&mut self) {
+        let Some(doubt) = &self.doubt else {
+            return;
+        };
+        let cursors = &mut self.assignment.cursors;
+        for cursor in cursors.extract_if(.., |cursor| doubt.holds_back(cursor.at)) {
+            let error = nobody(cursor.at.partition);
+            self.assignment.errors.insert(cursor.at.topic, error);
+        }
+    }
+
+    /// Notes the unclean elections during the poll of a selector. Returns whether there was one.
+    pub(super) fn note_new_losses(&mut self) -> bool {
+        let Some(mut position) = self.position.take() else {
+            return false;
+        };
+
+        let lost = self.losses.take_new(self.topics.iter().map(|it| it.id));
+        let topics = self.topics.iter().filter(|it| lost.contains(&it.id));
+        for (topic, count) in Vec::from_iter(topics.map(|it| (it.id, it.partitions()))) {
+            for partition in 0..count {
+                let at = TopicPartition { topic, partition };
+                self.note_truncated(&mut position, at, Offset::MAX);
+            }
+        }
+        self.position = Some(position);
+        !lost.is_empty()
+    }
+
+    /// Notes a gap. A reader with stored offsets continues at those, and any other within the log.
+    fn note_truncated(&mut self, position: &mut Position, at: TopicPartition, log_end: Offset) {
+        if let Some(topic) = self.topics.iter().find(|topic| topic.id == at.topic) {
+            self.gaps.insert(topic.gap(GapReason::Truncated));
+        }
+
+        if let Resume::At(next) = position.start(at.topic, at.partition) {
+            let next = match self.wanted.who.reader {
+                Reader::Anonymous => next.min(log_end),
+                Reader::Group(_) | Reader::Consumer(_) => 0,
+            };
+            position.set(at.topic, at.partition, Some(next));
+        }
+    }
+
+    /// Gives the position of a selector its time, from which the next poll can detect a loss.
+    pub(super) fn stamp_position(&mut self) {
+        // Clients leave a broker that responds early with the position that they sent.
+        let service = self.session.service;
+        if service.is_stopping() && self.position == self.wanted.position {
+            return;
+        }
+
+        let has_time = service.all_support(Feature::Release0_6);
+        let unverified = self.doubt.as_ref().map(|doubt| doubt.unverified());
+        if let Some(position) = &mut self.position {
+            position.stamp(has_time.then(trusted_ms), &unverified.unwrap_or_default());
+        }
+    }
+}
