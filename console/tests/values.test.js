@@ -188,6 +188,13 @@ test('a schema is set and edited without rounding its numbers, and a publish sho
   assert.match(await call('admin/topics/orders'), /"maximum":9223372036854775807,"type":"number"/);
 });
 
+test('a group that a purge has passed says how much it missed', async () => {
+  await create({ name: 'audits', partitions: 1 }, [0, 1, 2, 3].map((value) => ({ value })));
+  await call('commit', { topic: 'audits', group_id: 'passed', offset: 0 });
+  await call('admin/topics/audits/purge', { before_offset: 3 });
+  await sees(await open('groups/passed'), 'missed 2 offsets');
+});
+
 test('a queue shows its jobs, and a group is reset in one partition and then deleted', async () => {
   await create({ name: 'events', partitions: 2 }, []);
   for (const partition of [0, 1]) {

@@ -222,6 +222,8 @@ class GroupPartition(TypedDict):
     next_offset: int
     high_watermark: int | None
     lag: int | None
+    #: How many offsets retention or a purge has deleted before the group read them.
+    missed: NotRequired[int]
     consumer_id: str | None
     stuck: bool
 
