@@ -5,6 +5,7 @@ use super::{Begun, Conversation, Ended, Kafka, deferred, now, outside, topic_cod
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::topics::auto_create::auto_create_topics;
+use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::control::image::{Image, PartitionEntry, TopicEntry};
 use pubsub_core::ids::{BrokerId, TopicId, TopicName, TopicPartition};
 use pubsub_core::kafka::Code;
@@ -211,9 +212,14 @@ impl Kafka {
             }
         };
         let topics: Vec<TopicMetadata> = match wanted {
+            // Clients match patterns against this list. A topic that is requested by name is not
+            // flagged, because kafka-python cannot produce to an internal topic.
             WantedTopics::All => cx
                 .listed_topics(image, false)
-                .map(|(id, entry)| found(id, entry))
+                .map(|(id, entry)| TopicMetadata {
+                    is_internal: entry.name.as_str().ends_with(DEAD_LETTERS),
+                    ..found(id, entry)
+                })
                 .collect(),
             WantedTopics::Names(names) => names.iter().map(by_name).collect(),
             WantedTopics::Ids(ids) => ids.iter().map(by_id).collect(),
@@ -336,6 +342,7 @@ fn described(
         code: Code::None,
         name: Some(entry.name.to_string()),
         id: id.0,
+        is_internal: false,
         partitions: (0..).zip(&entry.partitions).map(partition).collect(),
         operations: None,
     }

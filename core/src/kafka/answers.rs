@@ -77,6 +77,8 @@ pub struct TopicMetadata {
     pub name: Option<String>,
     /// The topic id, which distinguishes a recreated topic from its predecessor.
     pub id: Uuid,
+    /// Whether clients should leave the topic out when they match a pattern.
+    pub is_internal: bool,
     /// The partitions, by index.
     pub partitions: Vec<PartitionMetadata>,
     /// The authorized operations on the topic, if they were requested.
@@ -138,6 +140,7 @@ impl TopicMetadata {
             code,
             name,
             id,
+            is_internal: false,
             partitions: Vec::new(),
             operations: None,
         }
@@ -150,8 +153,7 @@ impl TopicMetadata {
             to.uuid(self.id);
         }
         if v >= 1 {
-            // The `is_internal` flag. It is always false, because internal topics are never listed.
-            to.i8(0);
+            to.i8(self.is_internal.into());
         }
         let indexed: Vec<_> = (0_i32..).zip(&self.partitions).collect();
         to.list(&indexed, |to, (index, partition)| {

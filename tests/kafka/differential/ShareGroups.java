@@ -18,6 +18,7 @@ import org.apache.kafka.clients.admin.Config;
 import org.apache.kafka.clients.admin.ConfigEntry;
 import org.apache.kafka.clients.admin.ListGroupsOptions;
 import org.apache.kafka.clients.admin.ListShareGroupOffsetsSpec;
+import org.apache.kafka.clients.admin.ListTopicsOptions;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.admin.ShareGroupDescription;
 import org.apache.kafka.clients.admin.SharePartitionOffsetInfo;
@@ -146,7 +147,7 @@ final class ShareGroups {
         settleLag(s, member);
 
         s.barrier();
-        s.note("has a dead-letter topic", () -> Scenario.get(s.admin().listTopics().names()).contains(s.name + ".dead"));
+        s.note("has a dead-letter topic", () -> Scenario.get(s.admin().listTopics(new ListTopicsOptions().listInternal(true)).names()).contains(s.name + ".dead"));
     }
 
     private static void renew(Scenario s) throws Exception {
@@ -349,7 +350,7 @@ final class ShareGroups {
         s.note("topic", () -> described.get(prefix + "topic.name").value() + " " + described.get(prefix + "topic.name").source());
         s.note("copies", () -> described.get(prefix + "copy.record.enable").value());
 
-        // The manual's pattern.
+        // Kafka itself needs the lookbehind to leave out dead-letter topics.
         s.create(new NewTopic(s.name + ".eu", 1, (short) 1), new NewTopic(s.name + ".eu.dead", 1, (short) 1), new NewTopic(s.name + ".dead", 1, (short) 1));
         var matching = s.consumer("group.id=" + s.name + "-pattern");
         matching.subscribe(Pattern.compile(s.name + "\\..*(?<!\\.dead)"));

@@ -10,7 +10,7 @@ use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::shared::{Shared, alone};
 use pubsub_tests::cluster::topic::{Topic, unique};
 use pubsub_tests::cluster::{Cluster, Settings};
-use pubsub_tests::http::Http;
+use pubsub_tests::http::{Content, Http};
 use pubsub_tests::kafka::{Connection, skip_to_first_partition};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -494,4 +494,24 @@ async fn a_subscriber_shares_a_group_with_http_and_may_change_brokers() {
         (&shown["consumer_id"], &shown["lag"]),
         (&json!("member"), &json!(10))
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pattern_matches_a_dead_letter_topic_only_if_it_has_the_suffix() {
+    let cluster = CLUSTER.get().await;
+    let topic = topic(&cluster).await;
+    let url = format!("{}/admin/topics?wait=ready", cluster.url(1));
+    let creation = json!({"name": format!("{}.dead", topic.name), "partitions": 3});
+    let creation = Content::json(creation.to_string());
+    let created = Http::new().send("POST", &url, creation).await;
+    created.unwrap().expect(200);
+
+    // The number of partitions tells the two topics apart.
+    let mut kafka = connect(&cluster, 1).await;
+    for (ending, expected) in [(r"(\..*)?", [2]), (r".*\.dead", [3])] {
+        let (group, pattern) = (unique("matching"), format!("{}{ending}", topic.name));
+        let (_, assigned) = heartbeat(&mut kafka, (&group, 0), Some(&pattern), &[]).await;
+        let sizes: Vec<_> = assigned.iter().map(|(_, all)| all.len()).collect();
+        assert_eq!(sizes, expected, "{pattern}");
+    }
 }

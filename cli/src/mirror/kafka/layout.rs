@@ -209,6 +209,7 @@ mod tests {
                 code: Code::None,
                 name: Some("orders".to_owned()),
                 id: Uuid::from_u128(7),
+                is_internal: false,
                 partitions: vec![partition(-1), partition(1)],
                 operations: None,
             }],

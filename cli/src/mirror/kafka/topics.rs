@@ -4,6 +4,7 @@ use super::client::Client;
 use super::error::{Error, check};
 use super::layout::Topic;
 use crate::mirror::content::{SourceTopic, SourceTopics};
+use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::control::image::StoredConfig;
 use pubsub_core::control::kafka_settings;
 use pubsub_core::ids::TopicName;
@@ -24,9 +25,11 @@ pub(super) async fn list(client: &Client) -> Result<SourceTopics, Error> {
     let layout = client.fresh_layout().await?;
     let mut listed: Vec<(TopicName, &Topic)> = Vec::new();
     for (name, topic) in &layout.topics {
+        // A source that runs Pubsub flags its dead-letter topics, which are the user's data.
+        let is_internal = topic.is_internal && !name.ends_with(DEAD_LETTERS);
         // A topic that is being created has no partitions yet.
         if let Ok(name) = TopicName::try_from(name.as_str())
-            && !(topic.is_internal || name.is_internal() || topic.leaders.is_empty())
+            && !(is_internal || name.is_internal() || topic.leaders.is_empty())
         {
             listed.push((name, topic));
         }

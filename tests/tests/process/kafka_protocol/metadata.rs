@@ -8,7 +8,9 @@ use pubsub_tests::cluster::Cluster;
 use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::shared::alone;
 use pubsub_tests::cluster::topic::Topic;
+use pubsub_tests::http::{Content, Http};
 use pubsub_tests::kafka::Connection;
+use serde_json::json;
 use std::sync::Arc;
 use uuid::Uuid;
 
@@ -39,6 +41,7 @@ pub(super) struct TopicMetadata {
     pub(super) code: i16,
     pub(super) name: Option<String>,
     pub(super) id: Option<Uuid>,
+    is_internal: bool,
     /// The leader and the offline replicas of each partition.
     pub(super) partitions: Vec<(i32, Vec<i32>)>,
     pub(super) operations: Option<i32>,
@@ -94,7 +97,7 @@ fn read_metadata(from: &mut Reader<'_>, v: i16) -> Result<Metadata, Malformed> {
         let code = from.i16()?;
         let name = from.nullable_string()?.map(str::to_owned);
         let id = (v >= 10).then(|| from.uuid()).transpose()?;
-        let _is_internal = (v >= 1).then(|| from.bool());
+        let is_internal = v >= 1 && from.bool()?;
         let partitions = read_list(from, |from| {
             let _code = from.i16()?;
             let _index = from.i32()?;
@@ -115,6 +118,7 @@ fn read_metadata(from: &mut Reader<'_>, v: i16) -> Result<Metadata, Malformed> {
             code,
             name,
             id,
+            is_internal,
             partitions,
             operations: (v >= 8).then(|| from.i32()).transpose()?,
         })
@@ -189,6 +193,41 @@ async fn every_version_tells_known_unknown_and_invalid_names_apart_and_creates_n
                 .all(|bits| bits == i32::MIN)
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_letter_topic_is_internal_only_in_the_list_that_patterns_are_matched_against() {
+    let cluster = CLUSTER.get().await;
+    let topic = Topic::create(&cluster, 1, "matched", "rf=3").await;
+    let dead = format!("{}.dead", topic.name);
+    let url = format!("{}/admin/topics?wait=ready", cluster.url(1));
+    let creation = Content::json(json!({"name": dead}).to_string());
+    let created = Http::new().send("POST", &url, creation).await;
+    created.unwrap().expect(200);
+
+    let names = [topic.name.as_str(), dead.as_str()];
+    let flags = |metadata: Metadata| {
+        names.map(|name| {
+            let mut topics = metadata.topics.iter();
+            let found = topics.find(|it| it.name.as_deref() == Some(name));
+            found.unwrap().is_internal
+        })
+    };
+    let mut kafka = Connection::open(cluster.place(1).kafka).await.unwrap();
+
+    let all = exchange(
+        &mut kafka,
+        (Api::Metadata, 1),
+        |to| to.no_list(),
+        |from| read_metadata(from, 1),
+    );
+    assert_eq!(flags(all.await.unwrap()), [false, true]);
+
+    let wanted = Wanted {
+        names: &names,
+        ..Wanted::default()
+    };
+    assert_eq!(flags(describe(&mut kafka, 1, wanted).await), [false; 2]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,6 +7,7 @@ use crate::service::context::Context;
 use crate::service::groups::members;
 use crate::service::groups::members::subscribed_topic;
 use crate::service::topics::Topic;
+use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::group::kafka::{Assigned, Heartbeat, Subscription};
 use pubsub_core::group::{GroupError, requests};
 use pubsub_core::ids::TopicId;
@@ -56,7 +57,7 @@ pub(crate) async fn consumer_heartbeat(
 
 /// Returns the id and partition count of each topic in a subscription. The member must be
 /// authorized for every topic that it lists by name. A pattern matches only topics that the
-/// member may read.
+/// member may read, and dead-letter topics only if it spells out their suffix.
 fn resolve_subscription(
     service: &Service,
     cx: &Context,
@@ -73,7 +74,9 @@ fn resolve_subscription(
             .map_err(|error| Refused::Pattern(error.to_string()))?;
         let image = service.broker.image().ok_or(GroupError::Unavailable)?;
         let names = image.topics.values().map(|entry| entry.name.as_str());
+        let wants_dead_letters = subscription.pattern.contains(DEAD_LETTERS);
         names
+            .filter(|name| wants_dead_letters || !name.ends_with(DEAD_LETTERS))
             .filter(|name| pattern.is_match(name) && cx.topic_permissions(name).read)
             .for_each(|name| add(service.topic_to_read(cx, name).ok()));
     }
