@@ -188,7 +188,7 @@ pub struct Progress {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub selectors: Vec<Selector>,
-    /// Above 0, the entry has further acknowledged jobs and retries of a large queue, or `redriven.failures`. Importing it requires feature level 10.
+    /// Above 0, the entry has further acknowledged jobs and retries of a large queue, `redriven.failures` or `redriven.unfinished`. Importing it requires feature level 10.
     #[serde(default, skip_serializing_if = "is_first")]
     pub part: u32,
 }
@@ -217,6 +217,11 @@ pub struct RedrivenLetters {
     #[serde(default, skip_serializing_if = "FailureHashes::is_empty")]
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub failures: FailureHashes,
+    /// The redriven dead letters whose jobs are not finished, in the same form as `ranges`. The entry's `retries` has the failed
+    /// ones. Importing either requires feature level 11.
+    #[serde(default, skip_serializing_if = "Marks::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<Vec<u64>>))]
+    pub unfinished: Marks,
 }
 
 impl RedrivenLetters {
@@ -226,11 +231,12 @@ impl RedrivenLetters {
             ranges,
             discarded: Marks::default(),
             failures: FailureHashes::default(),
+            unfinished: Marks::default(),
         }
     }
 
     fn is_valid(&self) -> bool {
-        self.ranges.is_valid() && self.discarded.is_valid()
+        self.ranges.is_valid() && self.discarded.is_valid() && self.unfinished.is_valid()
     }
 }
 
@@ -279,6 +285,13 @@ impl Progress {
             .is_some_and(|it| !it.failures.is_empty())
     }
 
+    /// Returns whether the entry has unfinished redriven jobs.
+    pub fn has_redriven_jobs(&self) -> bool {
+        self.redriven
+            .as_ref()
+            .is_some_and(|it| !it.unfinished.is_empty() || !self.retries.is_empty())
+    }
+
     /// Removes the progress that refers to offsets at or after `end`, the log end.
     #[must_use]
     pub fn before(mut self, end: Offset) -> Self {
@@ -293,6 +306,7 @@ impl Progress {
         if let Some(redriven) = &mut self.redriven {
             redriven.ranges.cut_at(end);
             redriven.discarded.cut_at(end);
+            redriven.unfinished.cut_at(end);
         }
         self
     }
@@ -305,6 +319,13 @@ impl Progress {
         if self.acknowledged.len() > QUEUE_RANGES_MAX {
             return Err(ImportError::TooMany {
                 what: "acknowledged ranges",
+                most: QUEUE_RANGES_MAX,
+            });
+        }
+        let unfinished = self.redriven.as_ref().map(|it| it.unfinished.spans().len());
+        if unfinished > Some(QUEUE_RANGES_MAX) {
+            return Err(ImportError::TooMany {
+                what: "unfinished ranges",
                 most: QUEUE_RANGES_MAX,
             });
         }

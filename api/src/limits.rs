@@ -351,12 +351,12 @@ pub const WORK_RATE_PERIOD_MS_MAX: u64 = 86_400_000;
 pub const WORK_CANCEL_RANGES_MAX: usize = 50_000;
 /// Delay before a failed dead-letter write is retried, in milliseconds.
 pub const WORK_DEAD_LETTER_RETRY_MS: u64 = 2_000;
-/// Maximum number of dead letters that one step of a redrive copies. The same limit applies to the
+/// Maximum number of dead letters that one step of a redrive returns. The same limit applies to the
 /// dead letters that a request selects by id, and to one page of a dead-letter listing.
 pub const REDRIVE_STEP_LETTERS: usize = 1_000;
-/// Maximum total size of the dead letters that one step of a redrive copies, in bytes. The same
-/// limit applies to one page of a dead-letter listing, and to one batch of republished copies. One
-/// dead letter is always allowed, whatever its size.
+/// Maximum total size of the dead letters that one step of a redrive reads, in bytes. The same
+/// limit applies to one page of a dead-letter listing. One dead letter is always allowed, whatever
+/// its size.
 pub const REDRIVE_BATCH_BYTES: usize = 1 << 20;
 /// A request stops reading a dead-letter topic after this many records, and returns a cursor from
 /// which to continue.

@@ -557,7 +557,8 @@ impl<'a> Restore<'a> {
                 .iter()
                 .any(|it| it.may_be_progress_of(&topic.name));
         let finished = async {
-            state::import_progress(&backup, origin, topic, &mut failures).await?;
+            let is_copy = self.args.rename.is_some();
+            state::import_progress(&backup, origin, topic, is_copy, &mut failures).await?;
             for group in groups {
                 let name = group.group.as_str();
                 if failures.has_of_group(&topic.name, name) {

@@ -376,6 +376,11 @@ pub enum Command {
         /// What the mirror has of its source, if the change promotes it.
         inherited: Option<Inherited>,
     },
+    /// Records that dead letters are about to be redriven from a topic.
+    NoteRedrives {
+        /// The dead-letter topic.
+        topic: TopicId,
+    },
     /// Records that a scheduled backup has succeeded.
     RecordBackup {
         /// The time of the backup, in milliseconds since 1970.

@@ -174,6 +174,9 @@ pub enum GroupRequest {
         ledger: redrive::LedgerId,
         operation: redrive::Operation,
     },
+    /// Asks every coordinator which records of a dead-letter topic its queues still need as
+    /// redriven jobs. Requires `Feature::Release0_6`.
+    Holds { topic: TopicId },
     /// Informs every coordinator that a topic's oldest records were deleted on request (purged).
     /// Unfinished jobs below the new log starts then count as expired. Requires `Feature::Purge`.
     Purged {
@@ -256,6 +259,7 @@ impl GroupRequest {
             | Self::Mirror { .. }
             | Self::Settle { .. }
             | Self::Redrive { .. }
+            | Self::Holds { .. }
             | Self::Purged { .. }
             | Self::Transaction { .. }
             | Self::ListTransactions
@@ -274,7 +278,7 @@ impl GroupRequest {
             Self::Mirror { reader, .. } => reader.group(),
             Self::Settle { .. } => None,
             Self::Selector { reader, .. } => reader.group(),
-            Self::Redrive { .. } | Self::Purged { .. } => None,
+            Self::Redrive { .. } | Self::Holds { .. } | Self::Purged { .. } => None,
             Self::Kafka {
                 operation: Operation::ShareGroup(kafka::share::Operation::Describe),
                 ..
@@ -332,10 +336,10 @@ pub enum GroupReply {
     /// The response to `Redrive`. A rejected `Import` also gets this response, if the backup lists
     /// more offset ranges of redriven dead letters than the coordinator can track.
     Redrive { outcome: redrive::RedriveReply },
-    /// The response to `Settle`.
-    Settled {
-        /// The open intents that publish to one of the topics, or copy dead letters from one.
-        intents: Vec<(redrive::LedgerId, redrive::Intent)>,
+    /// The response to `Holds`.
+    Holds {
+        /// For each queue and partition, the partition and the offset of the first unfinished job.
+        offsets: Vec<(u32, crate::ids::Offset)>,
     },
     /// The response to `Selector`.
     Selector { outcome: selectors::SelectorReply },

@@ -55,11 +55,11 @@ pub enum Invariant {
     W1,
     /// Records with the same key are delivered one at a time, in order.
     W2,
-    /// Each dead letter is redriven at most once, and the copy of one that was reported as redriven
-    /// is in the queue's topic.
+    /// Each dead letter is redriven at most once, and one that was reported as redriven is a job of
+    /// its queue.
     W3,
-    /// A redriven copy is reserved for the group in which its job failed. A record that inherits
-    /// the copy's headers is not.
+    /// A redriven job reaches only the group in which it failed. A record that inherits the job's
+    /// headers reaches every group.
     W4,
     /// With priorities, a job is delivered only if no earlier topic has one that could be.
     W5,

@@ -197,6 +197,8 @@ pub enum Change {
     /// Records that a scheduled backup succeeded at this time, in milliseconds since the Unix
     /// epoch.
     RecordBackup(i64),
+    /// Records that dead letters are about to be redriven from this topic.
+    NoteRedrives(TopicId),
     /// Replaces the keys that verify service account tokens.
     SetAccountKeys(serde_json::Value),
 }

@@ -132,11 +132,6 @@ pub enum Weakening {
     /// Several records with the same key are delivered to workers at the same time
     /// (`workers_of_lost_coordinators`).
     KeysTogether,
-    /// A redrive uses a new producer id for each attempt, instead of the one in its intent
-    /// (`redrives_under_faults`).
-    FreshRedriveProducer,
-    /// A redrive closes its intent although an append has failed (`redrives_under_faults`).
-    RedriveIgnoresErrors,
     /// A broker replaces its list of known peers with the list from the discovery service, instead
     /// of merging the two lists (`discovery_restart_empty`).
     DiscoveryReplaces,

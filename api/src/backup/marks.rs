@@ -1,5 +1,5 @@
-//! Tracks which offsets of a dead-letter partition have been redriven, that is, copied back to the
-//! source topic.
+//! Tracks which offsets of a dead-letter partition have been redriven, that is, returned to their
+//! queue.
 
 use crate::ids::Offset;
 use serde::{Deserialize, Serialize};

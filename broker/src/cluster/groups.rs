@@ -324,13 +324,14 @@ fn is_list(request: &GroupRequest) -> bool {
         request,
         GroupRequest::List
             | GroupRequest::ListTransactions
+            | GroupRequest::Holds { .. }
             | GroupRequest::Purged { .. }
             | GroupRequest::Settle { .. }
     )
 }
 
 /// Waits for the responses of several coordinators to `request`, and merges their lists of groups,
-/// transactions or intents into one response.
+/// transactions or holds into one response.
 async fn listed(
     request: &GroupRequest,
     lists: impl Iterator<Item = impl Future<Output = Answer>>,
@@ -345,7 +346,7 @@ async fn listed(
     let mut names = BTreeSet::new();
     let mut all_active = Vec::new();
     let mut transactions = BTreeMap::new();
-    let mut all_intents = Vec::new();
+    let mut holds = Vec::new();
     for list in try_join_all(lists).await? {
         match list {
             GroupReply::Listed(Listed { groups, active }) => {
@@ -353,7 +354,7 @@ async fn listed(
                 all_active.extend(active);
             }
             GroupReply::Transactions { all } => transactions.extend(all),
-            GroupReply::Settled { intents } => all_intents.extend(intents),
+            GroupReply::Holds { offsets } => holds.extend(offsets),
             _ => {}
         }
     }
@@ -362,9 +363,8 @@ async fn listed(
         GroupRequest::ListTransactions => GroupReply::Transactions {
             all: transactions.into_iter().collect(),
         },
-        GroupRequest::Settle { .. } => GroupReply::Settled {
-            intents: all_intents,
-        },
+        GroupRequest::Settle { .. } => GroupReply::Done,
+        GroupRequest::Holds { .. } => GroupReply::Holds { offsets: holds },
         _ => GroupReply::Listed(Listed {
             groups: names.into_iter().collect(),
             active: all_active,
@@ -405,7 +405,7 @@ fn reader_of(request: &GroupRequest) -> Reader {
         GroupRequest::Work(request) => Reader::Group(request.group.clone()),
         GroupRequest::Redrive { ledger, .. } => Reader::Group(ledger.group.clone()),
         GroupRequest::Mirror { reader, .. } => reader.clone(),
-        GroupRequest::Settle { .. } => Reader::Anonymous,
+        GroupRequest::Settle { .. } | GroupRequest::Holds { .. } => Reader::Anonymous,
         GroupRequest::Import { progress, .. } => progress.reader(),
         GroupRequest::List | GroupRequest::ListTransactions | GroupRequest::Purged { .. } => {
             Reader::Anonymous

@@ -133,7 +133,9 @@ pub(crate) async fn export_progress(
 
     let is_asked = |name| call.headers.get(name).is_some_and(|value| value == "true");
     if !is_asked(WITH_PARTS_HEADER) {
-        page.progress.retain(|entry| entry.part == 0);
+        // A client that cannot parse redriven jobs must fail, because its backup would lose them.
+        page.progress
+            .retain(|entry| entry.part == 0 || entry.has_redriven_jobs());
     }
     if !is_asked(WITH_DISCARDED_HEADER) {
         for letters in page.progress.iter_mut().flat_map(|it| &mut it.redriven) {

@@ -67,7 +67,7 @@ pub(crate) async fn list_dead_letters(
 
 /// Returns dead letters to the group in which they failed, each once.
 ///
-/// Each is published to the queue's topic again, where the workers of other groups skip it. A request does a bounded amount of
+/// Each becomes a job of this queue again, and reaches no other reader. A request does a bounded amount of
 /// work: while the response has `next`, repeat the request with that as `after`, and add up the counts. Repeating a request,
 /// even concurrently or after an error, returns no job twice. Dead letters that were discarded, or that the group's workers
 /// have processed in the dead-letter topic, are returned only if they are selected.

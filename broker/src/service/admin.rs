@@ -350,6 +350,7 @@ fn required_feature(service: &Service, change: &Change) -> Option<Feature> {
         Change::Topic { name, change, .. } => (name, &**change),
         Change::SetTenant(_, tenant) => return Some(control::tenant_feature(tenant)),
         Change::Mirror { .. } => return Some(Feature::Mirroring),
+        Change::NoteRedrives(_) => return Some(Feature::Release0_6),
         Change::RecordBackup(_) => return Some(Feature::Backups),
         Change::DeleteTenant(_) => return None,
         Change::SetGrant(_, grant) => return Some(access::required_feature(grant)),
@@ -705,6 +706,7 @@ fn audit_entry(change: &Change) -> AuditEntry {
             };
             (action, change.topic.to_string())
         }
+        Change::NoteRedrives(topic) => ("topic.note_redrives", topic.0.to_string()),
         Change::RecordBackup(_) => ("backup.record", "cluster".to_owned()),
         Change::SetAccountKeys(_) => ("account_keys.set", "cluster".to_owned()),
     };

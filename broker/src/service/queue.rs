@@ -4,6 +4,7 @@ mod dead_letter_retention;
 pub(crate) mod dead_letters;
 mod jobs;
 pub(crate) mod open;
+mod origin;
 pub(crate) mod redrive;
 pub(super) mod selected;
 pub(crate) mod settings;
@@ -466,7 +467,7 @@ impl Taking {
     /// Reads the records of reserved jobs, and reports the jobs that cannot be delivered to the
     /// coordinator. Fails if the worker has lost its grant while it waited.
     async fn read(&self, worked: &Worked) -> ServiceResult<ReadJobs> {
-        let read = jobs::read(self, &worked.taken).await;
+        let read = jobs::read(self, worked).await;
 
         let allowed = self
             .cx

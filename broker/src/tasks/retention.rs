@@ -3,10 +3,12 @@
 //! log start.
 
 mod groups;
+mod held;
 
 use crate::cluster::broker::Broker;
 use crate::service::Service;
 use crate::store::{Expired, Kept, SLACK_FRACTION};
+use held::Trimmer;
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use pubsub_core::mirror::Mode;
@@ -60,13 +62,14 @@ struct LastCheck {
 pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::Result<()> {
     // The two loops are separate, so that a slow coordinator does not delay the size limits.
     tokio::join!(
-        enforce_limits(service.cluster_layer().clone(), cancel.clone()),
+        enforce_limits(&service, cancel.clone()),
         cancel.run_until_cancelled(groups::run(&service)),
     );
     Ok(())
 }
 
-async fn enforce_limits(broker: Broker, cancel: CancellationToken) {
+async fn enforce_limits(service: &Service, cancel: CancellationToken) {
+    let broker = service.cluster_layer();
     let mut images = broker.images();
     let mut logs = HashMap::new();
     images.mark_changed();
@@ -82,10 +85,12 @@ async fn enforce_limits(broker: Broker, cancel: CancellationToken) {
                 .unwrap_or_default();
         }
         let now_ms = crate::clock::deletion_ms();
+        let mut trimmer = Trimmer::new(service);
         for (partition, log) in &mut logs {
-            if let Some((leader_epoch, log_end)) = log.due(&broker, *partition, now_ms) {
+            if let Some((leader_epoch, log_end)) = log.due(broker, *partition, now_ms) {
                 let old_at_ms =
-                    apply_retention(&broker, *partition, leader_epoch, log.limits, now_ms).await;
+                    apply_retention(&mut trimmer, *partition, leader_epoch, log.limits, now_ms)
+                        .await;
                 log.last_check = Some(LastCheck {
                     leader_epoch,
                     log_end,
@@ -94,7 +99,7 @@ async fn enforce_limits(broker: Broker, cancel: CancellationToken) {
                 tokio::task::coop::consume_budget().await;
             }
             if let Some(old) = log.outlived(Instant::now()) {
-                broker.trim(*partition, old.leader_epoch, old.end).await;
+                trimmer.trim(*partition, old.leader_epoch, old.end).await;
             }
         }
     }
@@ -214,7 +219,7 @@ impl Bounded {
 /// Trims the part of a log that exceeds its retention limits. Returns the time before which no
 /// further record expires, to be stored in [`LastCheck::old_at_ms`].
 async fn apply_retention(
-    broker: &Broker,
+    trimmer: &mut Trimmer<'_>,
     partition: TopicPartition,
     leader_epoch: LeaderEpoch,
     Limits { age_ms, bytes }: Limits,
@@ -227,25 +232,34 @@ async fn apply_retention(
     //   splitting it.
     // - The next check is postponed, so that several batches are trimmed together.
     let slack_ms = age_ms.map_or(0, |age| age / SLACK_FRACTION / 2);
-    let found = broker
-        .inner
-        .store
-        .expired(
-            partition,
-            Kept {
-                bytes,
-                since_ms,
-                slack_ms,
-            },
-        )
-        .await;
-    let Expired { to, oldest_ms } = found
-        .inspect_err(|error| tracing::debug!(%partition, %error, "retention could not read a log"))
-        .ok()?;
-    if let Some(to) = to {
+    let broker = trimmer.broker();
+    let kept = Kept {
+        bytes,
+        since_ms,
+        slack_ms,
+    };
+    let Expired { to, oldest_ms } = expired(broker, partition, kept).await?;
+    if let Some(to) = to
+        && !trimmer.trim(partition, leader_epoch, to).await
+    {
+        // The size limit protects the disk, so it deletes unfinished jobs too.
+        let kept = Kept {
+            bytes,
+            since_ms: None,
+            slack_ms,
+        };
+        let to = expired(broker, partition, kept).await?.to?;
         broker.trim(partition, leader_epoch, to).await;
+        return None;
     }
     old_at(age_ms.map(|age| age.saturating_add(slack_ms)), oldest_ms)
+}
+
+async fn expired(broker: &Broker, partition: TopicPartition, kept: Kept) -> Option<Expired> {
+    let found = broker.inner.store.expired(partition, kept).await;
+    found
+        .inspect_err(|error| tracing::debug!(%partition, %error, "retention could not read a log"))
+        .ok()
 }
 
 /// Returns the earliest time at which a record can expire. `age` is the age limit, and `oldest_ms`

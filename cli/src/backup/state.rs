@@ -53,6 +53,8 @@ pub(super) async fn save<'a>(
         .map_err(|failure| failure.about("consumer offsets"))?;
     if manifest.selected.is_empty() {
         add_new_topics(client, manifest, |_| true).await?;
+    } else {
+        add_redriven_jobs(client, manifest, &progress).await?;
     }
     let awaited = transactions::await_open(outage, manifest, &progress, args).await;
     awaited.map_err(|failure| failure.about("open transactions"))?;
@@ -77,6 +79,30 @@ pub(super) async fn save<'a>(
     manifest.state_saved = true;
     to.save_progress(manifest)?;
     Ok(pending)
+}
+
+/// Adds the dead-letter topics that have unfinished redriven jobs of the selected topics.
+async fn add_redriven_jobs(
+    client: &Client,
+    manifest: &mut Manifest,
+    progress: &BTreeMap<String, Vec<Progress>>,
+) -> Result<(), Failure> {
+    let is_saved = |name: &str| manifest.topics.iter().any(|topic| topic.name == name);
+    let mut needed = Vec::new();
+    for entry in progress.values().flatten() {
+        if let Some(letters) = &entry.redriven
+            && entry.has_redriven_jobs()
+            && is_saved(letters.topic.as_str())
+            && !is_saved(&entry.topic)
+        {
+            needed.push(&entry.topic);
+        }
+    }
+
+    if needed.is_empty() {
+        return Ok(());
+    }
+    add_new_topics(client, manifest, |topic| needed.contains(&&topic.name)).await
 }
 
 /// Returns how far each group, and each consumer without a group, has processed each partition. The
@@ -112,7 +138,7 @@ pub(super) async fn progress(
 pub(super) async fn add_new_topics(
     client: &Client,
     manifest: &mut Manifest,
-    is_wanted: fn(&SavedTopic) -> bool,
+    is_wanted: impl Fn(&SavedTopic) -> bool,
 ) -> Result<(), Failure> {
     let known: BTreeSet<String> = manifest
         .topics

@@ -2,7 +2,8 @@
 //!
 //! A partition can be exported only up to its oldest open transaction. The saved consumer progress
 //! may already rely on records behind it: a queue counts a job as finished once its dead letter is
-//! written, and a dead letter as redriven once its copy is. Such a job would be lost in a restore.
+//! written, and brokers before 0.6.0 count a dead letter as redriven once its copy is. Such a job
+//! would be lost in a restore.
 
 use super::BackupArgs;
 use super::manifest::Manifest;

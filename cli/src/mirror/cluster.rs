@@ -49,10 +49,6 @@ const STATE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of groups that are described concurrently.
 const GROUPS_AT_ONCE: usize = 16;
 
-/// How often a freeze lets the source try to complete its open redrive steps. Each attempt takes a
-/// few seconds at most, during which the consumers are already stopped.
-const REDRIVE_ATTEMPTS: usize = 3;
-
 /// Changes of state share a request up to this many bytes.
 const STATE_BYTES_MAX: usize = 1 << 20;
 
@@ -196,27 +192,19 @@ impl Cluster {
             let request = post("/mirror/settle").json(&body).probed();
             let settled: Settled = self.client.transport().json(request).await?;
             all.stamp = all.stamp.wrapping_add(settled.stamp);
-            all.unfinished_redrives.extend(settled.unfinished_redrives);
         }
         Ok(all)
     }
 
     /// Stops the consumers first. Deliveries of delayed records that have begun can then finish, so
-    /// that each such record is either in the log or pending. So can the steps of redrives.
+    /// that each such record is either in the log or pending.
     pub(super) async fn freeze(&self, topics: &[TopicName]) -> Result<Settled, Failure> {
         self.change_all(&for_each(topics, &Action::StopConsumers))
             .await?;
-        let mut settled = self.settle(topics).await?;
-        for _ in 1..REDRIVE_ATTEMPTS {
-            if settled.unfinished_redrives.is_empty() {
-                break;
-            }
-            settled = self.settle(topics).await?;
-        }
+        self.settle(topics).await?;
 
         self.change_all(&for_each(topics, &Action::Freeze)).await?;
-        settled.stamp = self.settle(topics).await?.stamp;
-        Ok(settled)
+        self.settle(topics).await
     }
 
     pub(super) async fn read(

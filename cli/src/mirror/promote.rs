@@ -18,7 +18,6 @@ use crate::output::{OutputArgs, line, list, or_dash, table};
 use crate::signals::say;
 use clap::Args;
 use pubsub_core::ids::TopicName;
-use pubsub_core::limits::REDRIVE_STEP_LETTERS;
 use pubsub_core::mirror::Mode;
 use pubsub_core::mirror::wire::{Action, Follow, ListedTopic, Listing, ModeChange, Settled};
 use pubsub_core::selector::Selector;
@@ -264,7 +263,6 @@ impl<'a> Planned<'a> {
         if self.freeze(&names).await?.stamp != frozen.stamp {
             return Ok(None);
         }
-        warn_of_redrives(&frozen);
 
         self.stage = Stage::Promoting;
         let is_kafka = self.source.is_kafka();
@@ -348,16 +346,6 @@ fn warn_of_tombstones(plan: &Plan) -> bool {
         has_warned |= losses::warn_of_deleted_keys(&link.name, reported, link.tombstone_ms);
     }
     has_warned
-}
-
-fn warn_of_redrives(frozen: &Settled) {
-    for redrive in &frozen.unfinished_redrives {
-        say(&format!(
-            "[WARN] the next redrive of group {} in topic {} may publish up to \
-             {REDRIVE_STEP_LETTERS} jobs again, because the source could not complete a step: {}",
-            redrive.group, redrive.topic, redrive.reason
-        ));
-    }
 }
 
 fn promotion_of(link: &Link, ends: &Ends, is_kafka: bool) -> ModeChange {

@@ -161,7 +161,6 @@ impl Source {
             Self::Pubsub(cluster) => cluster.freeze(topics).await,
             Self::Kafka(kafka) => Ok(Settled {
                 stamp: kafka.freeze(topics).await?,
-                unfinished_redrives: Vec::new(),
             }),
         }
     }

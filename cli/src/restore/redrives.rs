@@ -1,7 +1,7 @@
 //! Warns of redrives that a restore does not undo.
 //!
 //! Redriven dead letters stay marked when their queue's topic is deleted. If that topic is then
-//! restored from an earlier backup, it lacks their copies, and no redrive publishes them again.
+//! restored from an earlier backup, its queue lacks their jobs, and no redrive returns them again.
 
 use crate::backup::is_unsupported;
 use crate::signals::say;

@@ -53,11 +53,13 @@ pub(super) fn add_group_failure(
     failures.add_of_group(topic, group, failure);
 }
 
-/// Imports the committed offsets and acknowledged jobs of a topic.
+/// Imports the committed offsets and acknowledged jobs of a topic. `is_copy` is whether it has
+/// another name than in the backup.
 pub(super) async fn import_progress(
     backup: &Backup,
     origin: Origin<'_>,
     topic: &SavedTopic,
+    is_copy: bool,
     failures: &mut Failures,
 ) -> Result<(), Failure> {
     let Some(file) = &topic.progress else {
@@ -70,6 +72,8 @@ pub(super) async fn import_progress(
     while let Some(progress) = lines.line::<Progress>().await? {
         all.push(progress);
     }
+    // Redriven jobs belong to the queue of another topic, which a copy must not change.
+    all.retain(|progress| !(is_copy && progress.has_redriven_jobs()));
     let imports = all.into_iter().map(|progress| async move {
         let Some(log) = topic
             .logs

@@ -127,6 +127,8 @@ pub enum Op {
     SetTopicConfig { id: TopicId, config: StoredConfig },
     /// Raises a topic's `tombstones_expired_ms`. Needs [`Feature::EarlierExpiry`].
     SetTombstonesExpired { id: TopicId, ms: i64 },
+    /// Sets a topic's `has_redrives`. Needs [`Feature::Release0_6`].
+    NoteRedrives { id: TopicId },
     /// Replaces a topic's mode and generation. Needs [`Feature::Mirroring`].
     SetMirroring { id: TopicId, mirroring: Mirroring },
     /// Appends partitions to a topic.
@@ -307,6 +309,9 @@ impl Image {
                 self.topics.change(*id, |topic| {
                     topic.tombstones_expired_ms = topic.tombstones_expired_ms.max(Some(*ms));
                 })?;
+            }
+            Op::NoteRedrives { id } => {
+                self.topics.change(*id, |topic| topic.has_redrives = true)?;
             }
             Op::SetMirroring { id, mirroring } => {
                 self.topics

@@ -14,7 +14,7 @@ use super::{
     Command, Extras, Refusal, backups, drain, elect, grants, mirroring, moves, tenants, topics,
 };
 use crate::compaction::expiry;
-use crate::ids::{BrokerEpoch, BrokerId, PartEpoch, TopicPartition};
+use crate::ids::{BrokerEpoch, BrokerId, PartEpoch, TopicId, TopicPartition};
 use crate::peer::messages::{AlterIsr, Registration};
 use crate::rules::{Rules, Weakening};
 use std::collections::BTreeSet;
@@ -95,6 +95,7 @@ pub(crate) fn command_after(
         Command::Reassign { name, moves } => moves::reassign(image, name, moves),
         Command::CancelMoves { name } => moves::cancel_moves(image, name),
         Command::SetGrant { name, grant } => grants::set(image, name, grant.as_ref()),
+        Command::NoteRedrives { topic } => Ok(note_redrives(image, *topic)),
         Command::RecordBackup { at_ms } => backups::record(image, *at_ms),
         Command::SetAccountKeys { keys } => grants::set_account_keys(image, keys),
         Command::SetTenant { name, tenant } => tenants::set(image, name, tenant.as_deref()),
@@ -120,6 +121,15 @@ pub(crate) fn command_after(
             command_after(image, wanted, load)
         }
         Command::WithExtras { .. } => command_after(image, command, load),
+    }
+}
+
+fn note_redrives(image: &Image, topic: TopicId) -> Change {
+    let is_needed = image.topics.get(&topic).is_some_and(|it| !it.has_redrives);
+    let op = is_needed.then_some(Op::NoteRedrives { id: topic });
+    Change {
+        topic,
+        ops: op.into_iter().collect(),
     }
 }
 

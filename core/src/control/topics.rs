@@ -124,6 +124,7 @@ pub(super) fn create(
         mirroring: Default::default(),
         created: image.has(Feature::TopicAges).then_some(image.at.version),
         tombstones_expired_ms: None,
+        has_redrives: false,
     });
     check_metadata_size(image, name, 0, entry.bytes())?;
 

@@ -317,7 +317,7 @@ impl Groups {
                 // Assign jobs to waiting workers only if the scan of the partition succeeded. A
                 // failed scan is retried on a later tick.
                 if found.is_some() {
-                    let id = QueueId::new(&peek.group, peek.place.topic);
+                    let id = QueueId::new(&peek.group, peek.queue().topic);
                     self.work.serve(now, &id, &mut self.next, &mut actions);
                 }
             }
@@ -357,6 +357,11 @@ impl Groups {
             Input::Tallies(tallies) => self.tallies = tallies,
         }
 
+        for action in &mut actions {
+            if let Action::Peek(peek) = action {
+                self.work.locate(peek);
+            }
+        }
         self.start_round(now, &mut actions);
         actions
     }
@@ -530,7 +535,10 @@ impl Groups {
         let offsets = self.positions.forget(|_, topic| new.contains(&topic));
         self.next.records.extend(offsets);
         self.work.drop_topics(&new, &mut self.next);
-        self.next.records.extend(self.redrives.drop_topics(&new));
+        let ledgers = self
+            .redrives
+            .forget(|id| new.contains(&id.dead_letter_topic));
+        self.next.records.extend(ledgers);
         self.members.drop_topics(&new, &mut self.next);
     }
 }

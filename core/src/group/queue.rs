@@ -14,6 +14,7 @@ mod jobs;
 mod keys;
 mod lost_end;
 mod ready;
+mod redriven;
 mod replayed;
 mod saved;
 mod scan;
@@ -35,6 +36,7 @@ use history::History;
 pub(super) use keys::KeyOrder;
 pub(super) use ready::KeyRules;
 use ready::{Kind, Ready};
+use redriven::Letters;
 use replayed::Wait;
 use std::collections::{BTreeMap, BTreeSet};
 pub(super) use suspects::Holding;
@@ -224,6 +226,10 @@ pub(super) struct Queue {
     /// The redriven copies that wait for their replayed original, by the offsets of the original
     /// and of the copy.
     copies: BTreeMap<(Offset, Offset), Wait>,
+    /// Set if this is a redriven partition.
+    letters: Option<Letters>,
+    /// The redriven ranges that the coordinator's log does not have yet.
+    reopened: Vec<(Offset, Offset)>,
     changed: BTreeSet<Offset>,
     finished: Vec<(Offset, Offset)>,
     logged: bool,
@@ -262,7 +268,11 @@ impl Queue {
     /// Returns whether the coordinator's log has any state of this queue, or will have once pending
     /// changes are written.
     pub(super) fn is_logged(&self) -> bool {
-        self.logged || !self.changed.is_empty() || !self.finished.is_empty()
+        self.logged || self.has_changes()
+    }
+
+    fn has_changes(&self) -> bool {
+        !self.changed.is_empty() || !self.finished.is_empty() || !self.reopened.is_empty()
     }
 
     /// Returns whether the queue knows of records that have not been delivered yet.

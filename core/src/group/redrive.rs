@@ -1,13 +1,8 @@
-//! Redrive: publishes each dead letter to its original topic again, exactly once.
+//! Redrive: makes dead letters jobs of their queue again, each exactly once (W3).
 //!
-//! A redrive works in steps, each with three parts:
-//!
-//! 1. The group's coordinator logs an [`Intent`], which lists the batches to publish.
-//! 2. A broker appends these batches as an idempotent producer.
-//! 3. The coordinator logs that the dead letters are redriven, which closes the intent.
-//!
-//! A queue has at most one open intent, and any broker that finds an open intent completes it.
-//! Therefore neither failures nor concurrent requests can publish a dead letter twice (W3).
+//! Nothing is copied. For each partition of the dead-letter topic, the queue gets a *redriven
+//! partition*, whose jobs are the dead letters themselves. No other reader has it (W4). A *ledger*
+//! remembers which dead letters have been redriven, also after their jobs are finished.
 
 mod copies;
 mod discard;
@@ -16,16 +11,28 @@ mod lost_end;
 mod tally;
 
 use crate::ids::{GroupId, Offset, TopicId, TopicName};
-use crate::limits::{REDRIVE_BATCH_BYTES, REDRIVE_JOBS_REMEMBERED, REDRIVE_RANGES_MAX};
+use crate::limits::{REDRIVE_JOBS_REMEMBERED, REDRIVE_RANGES_MAX};
 pub use copies::with_backup_marks;
 pub use discard::{Discards, Excluded, Exclusion};
-pub use letter::{ADDED_HEADERS, Letter};
+pub use letter::{ADDED_HEADERS, Letter, as_job};
 use pubsub_api::backup::FailureHashes;
 pub use pubsub_api::backup::{Marks, Span};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 pub use tally::{PendingLetters, Tallies, Tally};
-use uuid::Uuid;
+
+/// The number of a queue's first redriven partition. No topic has that many partitions.
+const FIRST_REDRIVEN_PARTITION: u32 = 1_000_000;
+
+/// Returns the partition of a queue that has the jobs from this partition of its dead-letter topic.
+pub fn redriven_partition(letter_partition: u32) -> u32 {
+    FIRST_REDRIVEN_PARTITION.saturating_add(letter_partition)
+}
+
+/// Returns the partition of the dead-letter topic if a queue's `partition` is a redriven one.
+pub fn letter_partition(partition: u32) -> Option<u32> {
+    partition.checked_sub(FIRST_REDRIVEN_PARTITION)
+}
 
 /// Identifies a redrive ledger. A ledger tracks which dead letters have been redriven, for one work
 /// queue and one dead-letter topic.
@@ -51,12 +58,12 @@ pub enum Operation {
     /// log start offset of each partition of the dead-letter topic. Ranges below those offsets are
     /// deleted first.
     Read(Vec<Offset>),
-    /// Starts a redrive step by logging an intent, which lists the batches to publish. The intent
-    /// covers those dead letters in the plan that have not been redriven yet.
-    Begin(Plan),
-    /// Finishes the redrive step whose intent has this id. The caller must first ensure that all
-    /// batches of the intent are committed.
-    Finish(Uuid),
+    /// Makes jobs of those dead letters in the plan that have not been redriven yet. Requires
+    /// `Feature::Release0_6`.
+    Return(Plan),
+    /// A step of a redrive by a broker before 0.6.0, which would publish copies. It is refused.
+    #[serde(rename = "begin", alias = "finish")]
+    Publish(serde_json::Value),
     /// Returns the dead letters that a redrive leaves out unless they are selected. The coordinator
     /// must support `Feature::Discard`.
     ReadExcluded,
@@ -73,20 +80,15 @@ pub enum Operation {
 pub enum RedriveReply {
     /// The response to `Read`: the redriven offset ranges of each partition that has any.
     Marks(Vec<(u32, Marks)>),
-    /// The response to `Begin`: the intent whose batches the caller must publish. If the intent's
-    /// id differs from the plan's id, the intent belongs to an earlier plan. The caller must then
-    /// complete that intent, and send its own plan again.
-    Open(Intent),
-    /// There is nothing to do. In response to `Begin`, this means that all dead letters in the plan
-    /// have already been redriven. In response to `Finish`, it means that the intent was already
-    /// closed.
-    Unneeded,
-    /// The response to `Begin` if the number of redriven offset ranges would exceed
+    /// The response to `Return`: the offsets of the dead letters that this request made jobs.
+    Returned(Vec<Offset>),
+    /// The response to `Return` if the queue has unfinished jobs from another dead-letter topic, or
+    /// no memory for more.
+    Occupied,
+    /// The response to `Return` if the number of redriven offset ranges would exceed
     /// [`REDRIVE_RANGES_MAX`], and to `Discard` and `Reinstate` if the discarded ranges would exceed
     /// their limit.
     TooManyRanges,
-    /// The response to `Finish` if this request closed the intent.
-    Finished,
     /// The response to `ReadExcluded`.
     Excluded(Excluded),
     /// The response to `Discard`.
@@ -99,9 +101,7 @@ pub enum RedriveReply {
 /// redrive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
-    /// A random id that identifies this plan, and the intent that is created from it.
-    pub id: Uuid,
-    /// The work queue's topic, to which the dead letters are copied.
+    /// The work queue's topic.
     pub topic: TopicId,
     /// The partition of the dead-letter topic that holds the plan's dead letters.
     pub partition: u32,
@@ -120,48 +120,15 @@ pub struct Candidate {
     /// A hash that identifies the failed job. If the same dead letter was written twice, both
     /// records have the same hash.
     pub job: u64,
-    /// The partition of the queue's topic to which the dead letter is copied.
-    pub target: u32,
-    /// Whether a Kafka client wrote the record. Records from Kafka clients cannot share a batch
-    /// with records from other clients.
-    pub is_kafka: bool,
-    /// The size of the record that the redrive will publish for this dead letter, in bytes.
-    pub bytes: usize,
 }
 
-/// One step of a redrive: the batches of dead letters that the coordinator has decided to publish.
-/// The batches may not have been published yet.
+/// One step of a redrive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Intent {
-    /// The id of the `Plan` from which this intent was created.
-    pub id: Uuid,
-    /// The work queue's topic, to which the dead letters are copied.
-    pub topic: TopicId,
-    /// The partition of the dead-letter topic that holds the intent's dead letters.
-    pub partition: u32,
-    /// The producer id of the batches.
-    pub producer: Uuid,
-    /// The batches to append. Batches for the same target partition must be appended in this order,
-    /// each after the previous one is committed.
-    pub batches: Vec<PlannedBatch>,
+pub(super) struct Step {
+    /// The partition of the dead-letter topic.
+    partition: u32,
     spans: Vec<Span>,
     jobs: Vec<u64>,
-}
-
-/// One batch of dead letters that a redrive step publishes.
-///
-/// Each batch has its own producer epoch, and starts with sequence number 0. This prevents a resent
-/// batch from being stored twice. The partition either recognizes it as a duplicate or, if a later
-/// batch was appended meanwhile, rejects its old epoch. That holds even if some of the batch's dead
-/// letters were deleted between the two attempts.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PlannedBatch {
-    /// The partition that receives the batch.
-    pub target: u32,
-    /// The batch's producer epoch.
-    pub epoch: u16,
-    /// The offsets of the batch's dead letters in the dead-letter topic, in ascending order.
-    pub offsets: Vec<Offset>,
 }
 
 /// Tracks which dead letters have been redriven or discarded. It changes only through
@@ -171,10 +138,9 @@ pub(super) struct Ledger {
     marks: BTreeMap<u32, Marks>,
     /// The hashes of the most recently redriven jobs, oldest first.
     recent: VecDeque<u64>,
-    /// The producer id under which dead letters are redriven, and the last producer epoch that was
-    /// used with that id.
-    producer: Option<(Uuid, u16)>,
-    intent: Option<Intent>,
+    /// The step of a [`Change::Begin`]. It counts only if a [`Change::Finish`] follows in the log.
+    #[serde(default, skip_serializing)]
+    intent: Option<Step>,
     /// The discarded dead letters of each partition. These ranges span no other records. Requires
     /// `Feature::Discard`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -186,10 +152,12 @@ pub(super) struct Ledger {
 #[serde(rename_all = "snake_case")]
 pub(super) enum Change {
     Whole(Ledger),
-    Begin(Intent),
+    /// Requires `Feature::Release0_6`.
+    Returned(Step),
+    /// Releases before 0.6.0 logged a step before they published its copies, and then finished or
+    /// abandoned it.
+    Begin(Step),
     Finish,
-    /// Drops the open intent, because the topic that it publishes to was deleted. The intent's dead
-    /// letters can then be redriven again.
     Abandon,
     Mark(u32, Vec<Span>),
     Trim(Vec<Offset>),
@@ -217,14 +185,8 @@ impl Ledger {
                 let change = is_changed.then_some(Change::Trim(log_starts));
                 (RedriveReply::Marks(marks.into_iter().collect()), change)
             }
-            Operation::Begin(plan) => match &self.intent {
-                Some(intent) => (RedriveReply::Open(intent.clone()), None),
-                None => self.begin(&plan),
-            },
-            Operation::Finish(id) if self.intent.as_ref().is_some_and(|intent| intent.id == id) => {
-                (RedriveReply::Finished, Some(Change::Finish))
-            }
-            Operation::Finish(_) => (RedriveReply::Unneeded, None),
+            Operation::Return(plan) => self.redrive(&plan),
+            Operation::Publish(_) => (RedriveReply::Returned(vec![]), None),
             Operation::ReadExcluded => {
                 let excluded = Excluded {
                     discarded: self.discarded.clone().into_iter().collect(),
@@ -237,7 +199,7 @@ impl Ledger {
         }
     }
 
-    fn begin(&self, plan: &Plan) -> (RedriveReply, Option<Change>) {
+    fn redrive(&self, plan: &Plan) -> (RedriveReply, Option<Change>) {
         // A dead letter may have been discarded since the plan was made.
         let discarded = self.discarded_of(plan.partition);
         let marks = self.marks_of(plan.partition);
@@ -257,7 +219,7 @@ impl Ledger {
 
         let after = marks.with(&spans);
         if after == marks {
-            return (RedriveReply::Unneeded, None);
+            return (RedriveReply::Returned(vec![]), None);
         }
         if !self.has_space(&marks, &after) {
             return (RedriveReply::TooManyRanges, None);
@@ -270,29 +232,16 @@ impl Ledger {
             jobs.remove(job);
         }
         new.retain(|one| jobs.remove(&one.job));
-        if new.is_empty() {
-            return (
-                RedriveReply::Unneeded,
-                Some(Change::Mark(plan.partition, spans)),
-            );
-        }
 
-        // Each batch needs its own producer epoch. If the current producer id has too few epochs
-        // left, switch to a new producer id.
-        let has_epochs = |(_, last): &(Uuid, u16)| usize::from(u16::MAX - last) >= new.len();
-        let (producer, last_epoch) = self.producer.filter(has_epochs).unwrap_or((plan.id, 0));
-        let intent = Intent {
-            id: plan.id,
-            topic: plan.topic,
+        let step = Step {
             partition: plan.partition,
-            producer,
-            batches: batches(&new, last_epoch),
             spans,
             jobs: new.iter().map(|one| one.job).collect(),
         };
+        let offsets = new.iter().map(|one| one.offset).collect();
         (
-            RedriveReply::Open(intent.clone()),
-            Some(Change::Begin(intent)),
+            RedriveReply::Returned(offsets),
+            Some(Change::Returned(step)),
         )
     }
 
@@ -352,21 +301,17 @@ impl Ledger {
     pub(super) fn apply(&mut self, change: Change) {
         match change {
             Change::Whole(ledger) => *self = ledger,
-            Change::Begin(intent) => {
-                self.producer = intent
-                    .batches
-                    .last()
-                    .map(|batch| (intent.producer, batch.epoch));
-                self.intent = Some(intent);
-            }
-            Change::Finish => {
-                let Some(intent) = self.intent.take() else {
-                    return;
-                };
-                self.apply(Change::Mark(intent.partition, intent.spans));
-                self.recent.extend(intent.jobs);
+            Change::Returned(step) => {
+                self.apply(Change::Mark(step.partition, step.spans));
+                self.recent.extend(step.jobs);
                 self.recent
                     .drain(..self.recent.len().saturating_sub(REDRIVE_JOBS_REMEMBERED));
+            }
+            Change::Begin(step) => self.intent = Some(step),
+            Change::Finish => {
+                if let Some(step) = self.intent.take() {
+                    self.apply(Change::Returned(step));
+                }
             }
             Change::Abandon => self.intent = None,
             Change::Mark(partition, spans) => {
@@ -396,10 +341,6 @@ impl Ledger {
         let partitions = self.marks.keys().chain(self.discarded.keys());
         partitions.copied().collect()
     }
-
-    pub(super) fn intent(&self) -> Option<&Intent> {
-        self.intent.as_ref()
-    }
 }
 
 fn trim(all: &mut BTreeMap<u32, Marks>, log_starts: &[Offset]) {
@@ -412,35 +353,6 @@ fn trim(all: &mut BTreeMap<u32, Marks>, log_starts: &[Offset]) {
         );
         !marks.is_empty()
     });
-}
-
-/// Packs dead letters into batches, and gives the batches consecutive epochs after `last_epoch`.
-/// The dead letters for each target partition keep their order.
-fn batches(candidates: &[Candidate], last_epoch: u16) -> Vec<PlannedBatch> {
-    let mut all: Vec<PlannedBatch> = Vec::new();
-    // For each target partition, the batch that is being filled: its index in `all`, whether it
-    // holds records from Kafka clients, and its size in bytes.
-    let mut open: BTreeMap<u32, (usize, bool, usize)> = BTreeMap::new();
-    for one in candidates {
-        match open.get_mut(&one.target) {
-            Some((index, is_kafka, bytes))
-                if *is_kafka == one.is_kafka && *bytes + one.bytes <= REDRIVE_BATCH_BYTES =>
-            {
-                all[*index].offsets.push(one.offset);
-                *bytes += one.bytes;
-            }
-            _ => {
-                open.insert(one.target, (all.len(), one.is_kafka, one.bytes));
-                let epoch = all.last().map_or(last_epoch, |batch| batch.epoch) + 1;
-                all.push(PlannedBatch {
-                    target: one.target,
-                    epoch,
-                    offsets: vec![one.offset],
-                });
-            }
-        }
-    }
-    all
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 
 use super::kafka::{self, Assigned, Heartbeat, Opaque, Partitions, Share, Subscription};
 use super::mirrored::MirrorEdit;
-use super::redrive::{self, Discards, Excluded, Intent, LedgerId, Marks, Plan, TooManyRanges};
+use super::redrive::{self, Discards, Excluded, LedgerId, Marks, Plan, TooManyRanges};
 use super::transactions::{self, Description, Participants, TransactionalId};
 use super::work::jobs::{Cancellation, JobId, JobOperation, JobStanding, JobState};
 use super::work::{SettingsChange, WorkRequest, Worked};
@@ -21,7 +21,6 @@ use crate::record::transaction::{Marker, ProducerEpoch, TransactionNumber};
 use crate::selector::Selector;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use uuid::Uuid;
 
 /// A request to a coordinator, whose reply is an `R`.
 #[derive(Debug)]
@@ -186,13 +185,9 @@ pub fn mirror(reader: Reader, topic: TopicId, generation: u64, edit: MirrorEdit)
     Request::new(request, done)
 }
 
-/// Waits until the coordinators have committed what they accepted for the topics. Returns the
-/// unfinished redrive steps that involve one of them.
-pub fn settle(topics: Vec<TopicId>) -> Request<Vec<(LedgerId, Intent)>> {
-    Request::new(GroupRequest::Settle { topics }, |reply| match reply {
-        GroupReply::Settled { intents } => Some(intents),
-        _ => None,
-    })
+/// Waits until the coordinators have committed what they accepted for the topics.
+pub fn settle(topics: Vec<TopicId>) -> Request<()> {
+    Request::new(GroupRequest::Settle { topics }, done)
 }
 
 /// Reports the outcomes of jobs, and takes new ones.
@@ -321,32 +316,43 @@ pub fn redrive_marks(ledger: LedgerId, log_starts: Vec<Offset>) -> Request<BTree
     )
 }
 
-/// Begins a step of a redrive. `plan` proposes the dead letters to redrive. Returns the intent,
-/// which is the logged list of batches that the caller must publish. If an earlier intent is
-/// unfinished, returns that intent instead. Returns `None` if all dead letters in `plan` have
-/// already been redriven.
-pub fn begin_redrive(
-    ledger: LedgerId,
-    plan: Plan,
-) -> Request<Result<Option<Intent>, TooManyRanges>> {
-    let operation = redrive::Operation::Begin(plan);
+/// Why a coordinator has redriven none of the dead letters in a plan.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NotRedriven {
+    /// See [`redrive::RedriveReply::TooManyRanges`].
+    TooManyRanges,
+    /// See [`redrive::RedriveReply::Occupied`].
+    Occupied,
+}
+
+/// Makes jobs of the dead letters in `plan`. Returns the offsets of those that had not been
+/// redriven before.
+pub fn redrive(ledger: LedgerId, plan: Plan) -> Request<Result<Vec<Offset>, NotRedriven>> {
+    let operation = redrive::Operation::Return(plan);
     Request::new(
         GroupRequest::Redrive { ledger, operation },
         |reply| match redrive_outcome(reply)? {
-            redrive::RedriveReply::Open(intent) => Some(Ok(Some(intent))),
-            redrive::RedriveReply::Unneeded => Some(Ok(None)),
-            redrive::RedriveReply::TooManyRanges => Some(Err(TooManyRanges)),
+            redrive::RedriveReply::Returned(offsets) => Some(Ok(offsets)),
+            redrive::RedriveReply::TooManyRanges => Some(Err(NotRedriven::TooManyRanges)),
+            redrive::RedriveReply::Occupied => Some(Err(NotRedriven::Occupied)),
             _ => None,
         },
     )
 }
 
-/// Finishes a step of a redrive by closing its intent, which is the logged list of batches that the
-/// step had to publish. Returns `false` if the intent was already closed.
-pub fn finish_redrive(ledger: LedgerId, intent: Uuid) -> Request<bool> {
-    let operation = redrive::Operation::Finish(intent);
-    Request::new(GroupRequest::Redrive { ledger, operation }, |reply| {
-        Some(redrive_outcome(reply)? == redrive::RedriveReply::Finished)
+/// Returns the offset of the first unfinished redriven job in each partition of a dead-letter topic
+/// that has one.
+pub fn holds(topic: TopicId) -> Request<BTreeMap<u32, Offset>> {
+    Request::new(GroupRequest::Holds { topic }, |reply| {
+        let GroupReply::Holds { offsets } = reply else {
+            return None;
+        };
+        let mut first = BTreeMap::new();
+        for (partition, offset) in offsets {
+            let known = first.entry(partition).or_insert(offset);
+            *known = offset.min(*known);
+        }
+        Some(first)
     })
 }
 

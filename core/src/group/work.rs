@@ -13,7 +13,7 @@ pub use pubsub_api::work::{Condition, WaitingFor, backoff};
 pub use recipient::Recipient;
 pub use settings::{Begin, DeadLetters, RateLimit, Settings, SettingsChange};
 
-use super::redrive::PendingLetters;
+use super::redrive::{PendingLetters, redriven_partition};
 use crate::access::Identity;
 use crate::ids::{GroupId, Offset, TopicId, TopicName, TopicPartition};
 use crate::wire::work::Blocked;
@@ -201,6 +201,9 @@ pub struct Worked {
     /// The partitions in which jobs have expired since the last report to a worker, and how many.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub expired: Vec<(u32, u64)>,
+    /// The topic that has the records of the jobs in redriven partitions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub letter_topic: Option<TopicId>,
 }
 
 /// The state of a group's work queue in one topic.
@@ -210,7 +213,7 @@ pub struct WorkingOn {
     pub settings: Settings,
     /// The number of workers that are waiting for a job.
     pub waiting_workers: u64,
-    /// The job counts of each partition.
+    /// The job counts of each partition. Those of redriven partitions are added to them.
     pub partitions: Vec<OpenRecords>,
     /// What holds back the queue's jobs, if anything does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -218,6 +221,9 @@ pub struct WorkingOn {
     /// `None` until they have been counted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dead_letters: Option<PendingLetters>,
+    /// The topic that has the records of the jobs in redriven partitions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub letter_topic: Option<TopicId>,
 }
 
 impl WorkingOn {
@@ -269,6 +275,9 @@ pub struct OpenRecords {
     /// If jobs were finished out of order, the offset after the highest finished job. Otherwise 0.
     #[serde(default)]
     pub finished_end: Offset,
+    /// Redriven jobs that are not finished. They have no offsets in this partition.
+    #[serde(default)]
+    pub redriven: u64,
 }
 
 impl std::ops::AddAssign for OpenRecords {
@@ -283,6 +292,7 @@ impl std::ops::AddAssign for OpenRecords {
         self.filtered += other.filtered;
         self.skipped_dead_letters += other.skipped_dead_letters;
         self.finished += other.finished;
+        self.redriven += other.redriven;
     }
 }
 
@@ -315,6 +325,19 @@ pub struct Peek {
     /// What the coordinator does with the result.
     #[serde(skip)]
     pub purpose: Purpose,
+    /// The queue's topic, if `place` is in its dead-letter topic.
+    #[serde(skip)]
+    pub redriven_to: Option<TopicId>,
+}
+
+impl Peek {
+    /// Returns the topic and the partition of the queue that has asked.
+    pub fn queue(&self) -> TopicPartition {
+        self.redriven_to.map_or(self.place, |topic| TopicPartition {
+            topic,
+            partition: redriven_partition(self.place.partition),
+        })
+    }
 }
 
 /// Why a coordinator reads a partition.
@@ -371,8 +394,10 @@ pub struct Found {
 pub struct DeadLetter {
     /// The group in which the job failed.
     pub group: GroupId,
-    /// The partition of the job's record.
+    /// The queue's topic, and the job's partition.
     pub place: TopicPartition,
+    /// The partition that has the job's record, if the job was redriven.
+    pub redriven_from: Option<TopicPartition>,
     /// The number of the job's last delivery.
     pub delivery: u64,
     /// The offset of the job's record.

@@ -176,17 +176,6 @@ pub struct Settle {
 pub struct Settled {
     /// Changes when a topic's generation or the leader of an internal partition does.
     pub stamp: u64,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub unfinished_redrives: Vec<UnfinishedRedrive>,
-}
-
-/// A queue with a redrive step that may have published jobs, but has not recorded its progress.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct UnfinishedRedrive {
-    pub group: GroupId,
-    pub topic: TopicName,
-    /// Why the step was not completed.
-    pub reason: String,
 }
 
 /// The body of `POST /mirror/export`. The response is a [`frame`] with one `ItemResult<Exported>` and

@@ -103,8 +103,8 @@ const SHOWN_ELSEWHERE_OF: &[(&str, ProblemCode, &str, &str)] = &[
     (
         "POST /groups/{group}/redrive",
         ProblemCode::Conflict,
-        "tests/tests/process/redrive/records.rs",
-        "the_dead_letters_of_a_compacted_topic_are_listed_but_not_redriven",
+        "tests/tests/process/redrive/jobs.rs",
+        "a_redrive_from_a_new_dead_letter_topic_waits_for_the_jobs_from_the_old_one",
     ),
     (
         "POST /groups/{group}/discard",

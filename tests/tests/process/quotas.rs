@@ -6,7 +6,6 @@ mod end_users;
 mod groups;
 mod pools;
 mod rates;
-mod redrive;
 mod replicas;
 mod storage;
 

@@ -4,6 +4,7 @@ mod cost;
 mod counts;
 mod discard;
 mod faults;
+mod jobs;
 mod messages;
 mod once;
 mod purge;
@@ -113,6 +114,26 @@ impl Queue {
         let receipts: Vec<&Value> = jobs.iter().map(|job| &job["receipt"]).collect();
         let ack = json!({"topic": self.topic.name, "group_id": self.group, list: receipts, "reason": "broken"});
         self.call("POST /ack", ack).await;
+    }
+
+    /// Takes and acknowledges `count` jobs, which must be all that the queue has. Returns their
+    /// values.
+    async fn drain(&self, count: usize) -> Vec<u64> {
+        let mut drained = Vec::new();
+        while drained.len() < count {
+            let jobs = self.take((count - drained.len()).min(1_000)).await;
+            self.report("done", &jobs).await;
+            drained.extend(values(&jobs));
+        }
+        assert_eq!(self.lag().await, 0);
+        drained
+    }
+
+    async fn lag(&self) -> u64 {
+        let path = format!("GET /groups/{}/lag?topic={}", self.group, self.topic.name);
+        let total = self.call(&path, Value::Null).await;
+        assert_eq!(total["lag"], total["backlog"]);
+        total["lag"].as_u64().unwrap()
     }
 
     /// Takes the next `count` jobs, reports them as permanently failed, and waits until their dead
@@ -226,10 +247,16 @@ impl Queue {
 
     /// Like [`Self::back_up_and_restore`], with more options for the backup.
     async fn back_up_with_and_restore(&self, options: &str) {
+        let options = format!("--topic {}.dead {options}", self.topic.name);
+        self.back_up_topic_and_restore(&options).await;
+    }
+
+    /// Like [`Self::back_up_with_and_restore`], but selects only the queue's topic.
+    async fn back_up_topic_and_restore(&self, options: &str) {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("backup").display().to_string();
         let (group, topic) = (&self.group, &self.topic.name);
-        let backup = format!("backup {path} --topic {topic} --topic {topic}.dead {options}");
+        let backup = format!("backup {path} --topic {topic} {options}");
         let (code, output) = self.cli(backup.trim_end()).await;
         assert_eq!(code, 0, "{output}");
 
@@ -365,13 +392,13 @@ async fn dead_letters_return_once_and_only_to_their_group() {
     );
 
     // If a redriven job fails again, it gets a new dead letter, which can be redriven in turn.
-    assert_eq!(queue.fail(1).await[0].value.get(), letters[1].value.get());
+    assert_eq!(queue.fail(1).await[0].value.get(), letters[0].value.get());
     assert_eq!(queue.redrive().await, (1, 4, 0));
     let mut returned = values(&queue.take(4).await);
     returned.sort_unstable();
     assert_eq!(
         (returned, queue.records(0).await.len()),
-        (vec![0, 1, 2, 3], 9)
+        (vec![0, 1, 2, 3], 4)
     );
     queue.topic.publish(1, 50).await;
     assert_eq!(
@@ -395,6 +422,7 @@ async fn a_dead_letter_that_was_written_twice_returns_once_but_a_failure_after_a
     assert_eq!(queue.redrive().await, (1, 1, 0));
     publish(&dead, &twin).await;
     assert_eq!(queue.redrive().await, (0, 3, 0));
+    assert_eq!(queue.drain(1).await, [7]);
 
     queue
         .call(
@@ -404,8 +432,8 @@ async fn a_dead_letter_that_was_written_twice_returns_once_but_a_failure_after_a
         .await;
     assert_eq!(queue.fail(1).await[0].value.get(), "7");
     assert_eq!(
-        (queue.redrive().await, values(&queue.records(0).await)),
-        ((1, 3, 0), vec![7, 7, 7])
+        (queue.redrive().await, queue.drain(1).await),
+        ((1, 3, 0), vec![7])
     );
 }
 
@@ -429,10 +457,7 @@ async fn marks_outlive_the_queues_topic_and_are_restored_from_a_backup() {
         )
         .await;
     queue.set(json!({})).await;
-    assert_eq!(
-        (queue.redrive().await, values(&queue.records(0).await)),
-        ((3, 3, 0), vec![3, 4, 5])
-    );
+    assert_eq!((queue.redrive().await, queue.lag().await), ((3, 3, 0), 3));
 
     queue.write_letters(&dead, 6..7, 1).await;
     let directory = tempfile::tempdir().unwrap();
@@ -461,7 +486,7 @@ async fn marks_outlive_the_queues_topic_and_are_restored_from_a_backup() {
     let (code, output) = queue.cli(&format!("restore {path}")).await;
     assert_eq!(code, 0, "{output}");
     assert_eq!(
-        (queue.redrive().await, values(&queue.records(0).await)),
+        (queue.redrive().await, queue.drain(4).await),
         ((1, 6, 0), vec![3, 4, 5, 6])
     );
 }
@@ -506,7 +531,8 @@ async fn redrive_many(count: u64) {
         ),
         (&json!(late), &json!(count), None)
     );
-    assert!(values(&queue.records(0).await) == Vec::from_iter(0..count + late));
+    let all = Vec::from_iter(0..count + late);
+    assert!(queue.drain(all.len()).await == all);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -103,8 +103,7 @@ mutants! {
     answering_before_the_commit_is_found: AnswerBeforeCommit in "group_coordinator_failover_steals" x 5;
     answering_workers_before_the_commit_is_found: AnswerBeforeCommit in "workers_of_lost_coordinators" x 20;
     handing_out_keys_together_is_found: KeysTogether in "workers_of_lost_coordinators" x 5;
-    redriving_as_a_new_producer_is_found: FreshRedriveProducer in "redrives_under_faults" x 2;
-    finishing_a_failed_redrive_is_found: RedriveIgnoresErrors in "redrives_under_faults" x 20;
+    reporting_an_uncommitted_redrive_is_found: AnswerBeforeCommit in "redrives_under_faults" x 20;
     opening_an_unverified_transaction_is_found: UnverifiedTransactions in "late_transactional_requests" x 20;
     appending_a_repeated_marker_is_found: RepeatedMarkers in "late_transactional_requests" x 20;
     markers_before_the_decision_are_found: MarkersBeforeDecision in "coordinator_cut_off_at_commit" x 30;

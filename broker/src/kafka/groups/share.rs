@@ -13,6 +13,7 @@ use futures::future::Either;
 use pubsub_core::group::GroupError;
 use pubsub_core::group::classic::MemberError;
 use pubsub_core::group::kafka::share::session::Refusal;
+use pubsub_core::group::kafka::share::session::kafka_offset;
 use pubsub_core::group::kafka::share::{ASSIGNOR, HEARTBEAT_MS};
 use pubsub_core::ids::ConsumerId;
 use pubsub_core::kafka::codec::{Reader, Writer};
@@ -156,7 +157,9 @@ fn partition(result: OfPartition) -> Partition {
         fetch_code: result.unfetched.as_ref().map_or(Code::None, partition_code),
         acknowledge_code,
         batches: result.acquired.batches,
-        acquired: jobs.map(|(job, attempt)| (job.offset, attempt)).collect(),
+        acquired: jobs
+            .map(|(job, attempt)| (kafka_offset(&job), attempt))
+            .collect(),
     }
 }
 

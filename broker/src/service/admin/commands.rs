@@ -75,6 +75,7 @@ pub(super) async fn command(
             now_ms,
             inherited,
         },
+        Change::NoteRedrives(topic) => Command::NoteRedrives { topic },
         Change::RecordBackup(at_ms) => Command::RecordBackup { at_ms },
         Change::SetAccountKeys(keys) => Command::SetAccountKeys { keys },
     };
@@ -244,7 +245,7 @@ pub(super) fn repeatable(command: &Command) -> bool {
         Command::ForOwner { wanted, .. } | Command::WithExtras { wanted, .. } => repeatable(wanted),
         Command::CreateTopic { .. } | Command::AlterTopic { .. } | Command::Reassign { .. } => true,
         Command::RecordBackup { .. } | Command::Mirror { .. } => true,
-        Command::SetTenant { .. } => true,
+        Command::SetTenant { .. } | Command::NoteRedrives { .. } => true,
         Command::ForgetBroker { .. } | Command::Rebalance { .. } | Command::Unpin { .. } => true,
         Command::Drain { .. } | Command::CancelDrain { .. } => true,
         Command::SetGrant { .. } | Command::SetAccountKeys { .. } => true,

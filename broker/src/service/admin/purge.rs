@@ -6,6 +6,7 @@ use crate::service::context::Context;
 use crate::service::error::{
     ServiceError, ServiceResult, append, past_the_end, refusal, unavailable,
 };
+use crate::service::queue::redrive::holds;
 use crate::service::read::offsets::find_offset;
 use crate::service::router::Operation;
 use crate::service::router::concurrency::concurrently;
@@ -39,7 +40,7 @@ const PEER_WAIT: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// The whole request fails with 401, 403 or 404, with `CONFLICT` if the topic is compacted and
-/// has no retention, or with `UNSUPPORTED` during an upgrade.
+/// has no retention or the records are unfinished redriven jobs, or with `UNSUPPORTED` during an upgrade.
 ///
 /// A single partition fails with `OFFSET_OUT_OF_RANGE`, with 503 if nothing was deleted, or
 /// with 504 if records may have been deleted. Retrying with the same offset is safe.
@@ -173,6 +174,9 @@ async fn purge_partitions(
     partitions: Vec<(u32, Option<Offset>)>,
     deadline: Instant,
 ) -> ServiceResult<Vec<ServiceResult<Offset>>> {
+    let spared = spare_redriven_jobs(service, &topic, &partitions).await;
+    spared.inspect_err(|error| cx.audit(ACTION, topic.name.as_str(), Some(error)))?;
+
     let service = service.clone();
     let cx = cx.clone();
     // Run in a separate task, so that the deletion is audited even if the client disconnects.
@@ -197,6 +201,28 @@ async fn purge_partitions(
         results
     });
     task.await.map_err(|_| unconfirmed())
+}
+
+/// Fails if a purge would delete a dead letter that was redriven, and whose job is not finished.
+async fn spare_redriven_jobs(
+    service: &Service,
+    topic: &Topic,
+    partitions: &[(u32, Option<Offset>)],
+) -> ServiceResult<()> {
+    let holds = holds::of(service, topic.id).await?;
+    for (partition, before) in partitions {
+        if let Some(held) = holds.get(partition)
+            && before.is_none_or(|before| before > *held)
+        {
+            let detail = format!(
+                "offset {held} of partition {}/{partition} was redriven, and its job is not finished: let \
+                 the workers finish it, cancel it, or purge only the records before it",
+                topic.name
+            );
+            return Err(ServiceError::new(ProblemCode::Conflict, detail));
+        }
+    }
+    Ok(())
 }
 
 async fn allow_purge(service: &Service) -> ServiceResult<()> {

@@ -8,7 +8,7 @@ use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, unavailable, unreadable};
 use crate::service::groups::patterns::allow_selectors;
-use crate::service::queue::redrive::too_many_ranges;
+use crate::service::queue::redrive::{holds, too_many_ranges};
 use crate::service::read::offsets::end_of;
 use crate::service::router::Operation;
 use pubsub_core::backup::{Progress, ProgressPage};
@@ -177,6 +177,14 @@ pub(crate) async fn import(
         return Err(
             ServiceError::new(ProblemCode::OffsetOutOfRange, detail).partition(progress.partition)
         );
+    }
+    if let Some(letters) = progress.redriven.as_ref()
+        && progress.has_redriven_jobs()
+    {
+        cx.may_import_progress(letters.topic.as_str())?;
+    }
+    if !holds::admit_import(service, topic.id, &progress).await? {
+        return Ok(());
     }
     let resource = format!(
         "{} in {name}",

@@ -4,6 +4,7 @@ use super::behind;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, group as group_error, past_the_end};
+use crate::service::groups::coordinator::coordinator_deadline;
 use crate::service::read::offsets::{end_of, find_offset, parse_start};
 use crate::service::topics::Topic;
 use futures::future::join_all;
@@ -64,6 +65,9 @@ pub(crate) async fn reset(
             service
                 .change_group(cx, "group.reset", &group, change)
                 .await?;
+            if matches!(start, Start::Latest) && request.partitions.is_none() {
+                skip_redriven_jobs(service, &group, &description, &places).await?;
+            }
         }
         Ok(GroupReset {
             group_id: group.to_string(),
@@ -72,6 +76,23 @@ pub(crate) async fn reset(
         })
     };
     cx.audit_if_forbidden("group.reset", group.as_str(), reset.await)
+}
+
+/// Finishes the redriven jobs in the topics of `places`, which no committed offset covers.
+async fn skip_redriven_jobs(
+    service: &Service,
+    group: &GroupId,
+    description: &GroupDescription,
+    places: &[(Topic, TopicPartition)],
+) -> ServiceResult<()> {
+    for queue in &description.working_on {
+        let is_reset = places.iter().any(|(topic, _)| topic.id == queue.topic);
+        if is_reset && queue.totals().redriven > 0 {
+            let skip = requests::skip_jobs(group.clone(), queue.topic, vec![]);
+            service.group(skip, coordinator_deadline()).await?;
+        }
+    }
+    Ok(())
 }
 
 fn start_of(to: &ResetTo) -> ServiceResult<Start> {

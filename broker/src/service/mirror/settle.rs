@@ -6,14 +6,13 @@ use crate::service::admin::known_here;
 use crate::service::context::Context;
 use crate::service::delayed::leader::settle_delayed;
 use crate::service::error::{ServiceError, ServiceResult, topic_not_found, unavailable};
-use crate::service::queue::redrive::freeze;
 use crate::service::router::Operation;
 use futures::future::try_join_all;
 use pubsub_core::control::image::Image;
 use pubsub_core::group::{GroupError, requests};
 use pubsub_core::ids::{BrokerId, LeaderEpoch, TopicPartition};
 use pubsub_core::limits::DELAY_TOPIC;
-use pubsub_core::mirror::wire::{Settle, Settled, UnfinishedRedrive};
+use pubsub_core::mirror::wire::{Settle, Settled};
 use pubsub_core::peer::request;
 use std::time::Duration;
 
@@ -21,8 +20,7 @@ use std::time::Duration;
 type Terms = Vec<(TopicPartition, LeaderEpoch)>;
 
 /// Succeeds once every live broker has the metadata, and every coordinator and scheduler has
-/// committed what it had accepted for the topics before. It also completes the open redrive steps
-/// of freezing topics, and returns those that stay open.
+/// committed what it had accepted for the topics before.
 pub(crate) async fn settle(
     service: &Service,
     cx: &Context,
@@ -47,10 +45,8 @@ pub(crate) async fn settle(
         }
     }
     let mut confirmed = Terms::new();
-    let mut unfinished_redrives = Vec::new();
-    for (led, unfinished) in try_join_all(queries).await? {
+    for (led, _) in try_join_all(queries).await? {
         confirmed.extend(led);
-        unfinished_redrives.extend(unfinished);
     }
 
     for term in terms(&image, None) {
@@ -59,10 +55,7 @@ pub(crate) async fn settle(
         }
         stamp = stamp.wrapping_add(u64::from(term.1.0));
     }
-    Ok(Settled {
-        stamp,
-        unfinished_redrives,
-    })
+    Ok(Settled { stamp })
 }
 
 /// Returns the partitions of the internal topics that `leader` leads, or all of them.
@@ -80,8 +73,8 @@ fn leaders_changed() -> ServiceError {
 }
 
 impl Operation for request::Settle {
-    /// The internal partitions that the broker leads, and their redrive steps that stay open.
-    type Reply = (Terms, Vec<UnfinishedRedrive>);
+    /// The internal partitions that the broker leads, and a list that only brokers before 0.6.0 fill.
+    type Reply = (Terms, Vec<serde_json::Value>);
     const TIMEOUT: Duration = PEER_WAIT;
 
     async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
@@ -93,7 +86,7 @@ impl Operation for request::Settle {
         // request. Whatever they handle after these requests therefore sees the new modes.
         let groups = &service.groups;
         let settled = groups.ask_locally(requests::settle(topics.clone())).await;
-        let intents = settled.map_err(|error| match error {
+        settled.map_err(|error| match error {
             GroupError::NotEmpty => unavailable("an open transaction has offsets of the topics"),
             _ => leaders_changed(),
         })?;
@@ -105,12 +98,10 @@ impl Operation for request::Settle {
             }
         }
 
-        let unfinished = freeze::complete_all(service, &image, intents).await;
-
         let newest = service.image().await?;
         if terms(&newest, Some(service.id)) != led {
             return Err(leaders_changed());
         }
-        Ok((led, unfinished))
+        Ok((led, Vec::new()))
     }
 }

@@ -6,6 +6,7 @@ use crate::service::backup::progress::allow_part;
 use crate::service::context::Context;
 use crate::service::delayed::discard_delayed;
 use crate::service::error::ServiceResult;
+use crate::service::queue::redrive::holds;
 use crate::service::queue::settings;
 use crate::service::topics::Topic;
 use futures::StreamExt;
@@ -55,6 +56,9 @@ async fn apply_one(service: &Service, cx: &Context, change: StateChange) -> Serv
                 .map_err(|error| invalid(error.to_string()))?;
             topic.partition(progress.partition)?;
             allow_part(service, &progress).await?;
+            if !holds::admit_import(service, topic.id, &progress).await? {
+                return Ok(());
+            }
             (progress.reader(), MirrorEdit::SetProgress(*progress))
         }
         StateEdit::RemoveProgress(progress) => {

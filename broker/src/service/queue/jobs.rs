@@ -1,11 +1,13 @@
 //! Reading the records that a coordinator has reserved for a worker.
 
 use super::Taking;
+use super::origin::Origin;
 use crate::service::limits::memory::Lease;
 use crate::service::read::fetch::{Cursor, Reading, WAIT_MAX};
 use crate::service::read::page::Indexed;
-use pubsub_core::group::work::{Receipt, Verdicts};
-use pubsub_core::ids::{Offset, TopicPartition};
+use pubsub_core::group::redrive::{as_job, letter_partition};
+use pubsub_core::group::work::{Receipt, Verdicts, Worked};
+use pubsub_core::ids::{LeaderEpoch, Offset};
 use pubsub_core::limits::{POLL_BYTES_MAX, POLL_RECORDS_MAX};
 use pubsub_core::quota::Rate;
 use pubsub_core::record::{FRAME_BYTES, Record};
@@ -71,11 +73,14 @@ struct Reserved {
 }
 
 /// Reads the records of the taken jobs.
-pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> ReadJobs {
+pub(super) async fn read(taking: &Taking, worked: &Worked) -> ReadJobs {
+    let taken = &worked.taken;
+    let origin = Origin::of(&taking.service, &taking.cx, &taking.topic, worked);
+
     let mut reservation = None;
     if !taken.is_empty() {
         let connection = taking.cx.connection.as_ref();
-        let batch_bytes = taking.topic.entry.config.batch_bytes_max();
+        let batch_bytes = origin.batch_bytes_max();
         reservation = taking
             .service
             .memory
@@ -93,7 +98,7 @@ pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> ReadJobs 
         while response_bytes < bytes_max
             && let Some(first) = unread.front().copied()
             && let Some(last) = last_nearby(&unread)
-            && let Some(page) = page(taking, first, last, bytes_max - response_bytes).await
+            && let Some(page) = page(taking, &origin, first, last, bytes_max - response_bytes).await
         {
             // Retries and the jobs of a fair queue can be far apart, each in a page of its own.
             let keeps_page = page_bytes < bytes_max;
@@ -116,9 +121,12 @@ pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> ReadJobs 
                     + record.key.map_or(0, <[u8]>::len)
                     + record.headers.len()
                     + record.value.len();
-                let copy = match keeps_page {
-                    true => None,
-                    false => page.part(job.receipt.offset, 0),
+                let copy = if letter_partition(job.receipt.partition).is_some() {
+                    redriven(&record, page.leader_epoch)
+                } else if keeps_page {
+                    None
+                } else {
+                    page.part(job.receipt.offset, 0)
                 };
                 page_bytes += copy.as_ref().map_or(0, Indexed::bytes);
                 jobs.push(Job {
@@ -154,6 +162,13 @@ pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> ReadJobs 
     }
 }
 
+/// Returns a page with the job of a dead letter, or `None` if only the dead letter itself fits.
+fn redriven(letter: &Record<'_>, leader_epoch: LeaderEpoch) -> Option<Indexed> {
+    let job = as_job(letter, None, letter.offset).ok()?;
+    let reach = letter.offset..letter.offset + 1;
+    Some(Indexed::new(reach, leader_epoch, vec![job]))
+}
+
 /// Returns the highest offset that is worth reading together with the first.
 fn last_nearby(unread: &VecDeque<Reserved>) -> Option<Offset> {
     let end = unread.front()?.receipt.offset + u64::from(POLL_RECORDS_MAX);
@@ -179,19 +194,17 @@ fn by_partition(taken: &[(Receipt, u32)]) -> BTreeMap<u32, VecDeque<Reserved>> {
 /// newly read page may extend beyond `last` because of read-ahead.
 async fn page(
     taking: &Taking,
+    origin: &Origin<'_>,
     job: Reserved,
     last: Offset,
     bytes_max: usize,
 ) -> Option<Arc<Indexed>> {
     let first = job.receipt;
-    let place = TopicPartition {
-        topic: taking.topic.id,
-        partition: first.partition,
-    };
+    let (topic, place, cx) = origin.locate(first.partition)?;
 
     let mut reading = Reading {
         newest: false,
-        ..Reading::of(&taking.service, &taking.topic, &taking.cx)
+        ..Reading::of(&taking.service, topic, cx)
     };
     let cached = reading.current_page(place, first.offset).await;
     if let Some(page) =
@@ -216,7 +229,7 @@ async fn page(
     // Cache the page only if it has records after this worker's last job, because only those
     // records are useful to other workers.
     if page.reach.end > last.saturating_add(1) {
-        let (pages, partitions) = (&taking.service.pages, taking.topic.partitions());
+        let (pages, partitions) = (&taking.service.pages, topic.partitions());
         pages.keep_share(place, &page, last + 1, partitions);
     }
     Some(page)

@@ -1,6 +1,7 @@
 //! Lists, looks up, retries and cancels a group's jobs. A job is open from its first delivery until
 //! it is finished.
 
+use super::origin::Origin;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, past_the_end};
@@ -12,6 +13,7 @@ use crate::service::read::page::Page;
 use crate::service::topics::Topic;
 use futures::future::try_join_all;
 use pubsub_core::feature::Feature;
+use pubsub_core::group::redrive::letter_partition;
 use pubsub_core::group::requests;
 use pubsub_core::group::work::jobs::{JobId, JobStanding, JobState};
 use pubsub_core::ids::{GroupId, Offset};
@@ -72,7 +74,7 @@ pub(crate) async fn list(
 pub(crate) struct FoundJob {
     /// The job's state, without its record.
     pub(crate) detail: JobDetail,
-    page: Page,
+    page: Option<Page>,
     /// The topic's formats.
     pub(crate) formats: Formats,
     /// The memory for the response.
@@ -82,7 +84,7 @@ pub(crate) struct FoundJob {
 impl FoundJob {
     /// Returns the job's record, unless it is no longer in the log.
     pub(crate) fn record(&self) -> Option<Record<'_>> {
-        record_at(&self.page, self.detail.offset)
+        record_at(self.page.as_ref()?, self.detail.offset)
     }
 }
 
@@ -100,7 +102,7 @@ pub(crate) async fn find(
 ) -> ServiceResult<FoundJob> {
     cx.may_consume(topic, Some(&group))?;
     let topic = service.user_topic(cx, topic).await?;
-    let place = topic.partition(id.partition)?;
+    check_partition(service, &topic, id)?;
     // A read must not raise the feature level, which would end the possibility of a rollback.
     if !service.all_support(Feature::ExtendedJobControl) {
         let detail = "jobs cannot be looked up yet: upgrade all brokers first";
@@ -111,16 +113,11 @@ pub(crate) async fn find(
     let standing = service.group(request, coordinator_deadline()).await?;
     let now_ms = crate::clock::trusted_ms();
 
-    let reading = Reading {
-        group: Some(&group),
-        ..Reading::of(service, &topic, cx)
-    };
-    let cursor = Cursor::new(place, id.offset);
-    let (page, _, lease) = reading.leased_page(cursor, Instant::now()).await?;
-    require_published(service, &topic, id, page.readable_end).await?;
+    let (page, lease) = read_job(service, cx, (&group, &topic), id, &standing).await?;
 
     // Without a record, charge for an empty one, so that such lookups are rate-limited too.
-    let content_bytes = record_at(&page, id.offset).map(|record| {
+    let record = page.as_ref().and_then(|page| record_at(page, id.offset));
+    let content_bytes = record.map(|record| {
         record.key.map_or(0, <[u8]>::len) + record.headers.len() + record.value.len()
     });
     let bytes = FRAME_BYTES + content_bytes.unwrap_or_default();
@@ -128,7 +125,7 @@ pub(crate) async fn find(
         .quotas
         .charge(cx, topic.name.as_str(), Rate::Read, bytes);
 
-    let stage = standing.stage(content_bytes.is_some());
+    let stage = standing.stage(page.is_none() || content_bytes.is_some());
     let mut detail = JobDetail::new(group.to_string(), topic.name.to_string(), id, stage);
     if let JobStanding::Open { report } = standing {
         let open = report.into_open_job(now_ms);
@@ -143,6 +140,46 @@ pub(crate) async fn find(
         formats: topic.entry.config.formats(),
         lease,
     })
+}
+
+/// Reads the page that has a job's record, unless it is a redriven job that is finished. That cannot
+/// be told from the other records of the dead-letter topic, which the caller may not read.
+async fn read_job(
+    service: &Service,
+    cx: &Context,
+    (group, topic): (&GroupId, &Topic),
+    id: JobId,
+    standing: &JobStanding,
+) -> ServiceResult<(Option<Page>, Lease)> {
+    let is_redriven = letter_partition(id.partition).is_some();
+    let mut letter_topic = None;
+    if is_redriven && *standing != JobStanding::Finished {
+        let queues = service.describe_group(group).await?.working_on;
+        let own = queues.iter().find(|queue| queue.topic == topic.id);
+        letter_topic = own.and_then(|queue| queue.letter_topic);
+    }
+    let origin = Origin::new(service, cx, topic, letter_topic);
+    let Some((source, place, cx)) = origin.locate(id.partition) else {
+        return Ok((None, Lease::default()));
+    };
+
+    let reading = Reading {
+        group: Some(group),
+        ..Reading::of(service, source, cx)
+    };
+    let cursor = Cursor::new(place, id.offset);
+    let (page, _, lease) = reading.leased_page(cursor, Instant::now()).await?;
+    let stored = JobId::new(place.partition, id.offset);
+    require_published(service, source, stored, page.readable_end).await?;
+    Ok((Some(page), lease))
+}
+
+/// Fails unless a job's partition is one of the topic's, or a redriven one.
+fn check_partition(service: &Service, topic: &Topic, job: JobId) -> ServiceResult<()> {
+    if letter_partition(job.partition).is_some() && service.reaches(Feature::Release0_6) {
+        return Ok(());
+    }
+    topic.partition(job.partition).map(drop)
 }
 
 /// Fails unless the job's offset is before `end`, the end of its partition's committed records.
@@ -192,7 +229,7 @@ pub(crate) async fn retry(
     let topic = service.user_topic(cx, &request.topic).await?;
     selected
         .iter()
-        .try_for_each(|job| topic.partition(job.partition).map(drop))?;
+        .try_for_each(|job| check_partition(service, &topic, *job))?;
     service
         .require_level(Feature::JobControl, "retrying jobs on request")
         .await?;
@@ -264,7 +301,11 @@ fn check_count(jobs: &[JobId]) -> ServiceResult<()> {
 async fn check_offsets(service: &Service, topic: &Topic, jobs: &[JobId]) -> ServiceResult<()> {
     let mut newest: BTreeMap<u32, JobId> = BTreeMap::new();
     for job in jobs {
-        topic.partition(job.partition)?;
+        check_partition(service, topic, *job)?;
+        // Only the coordinator knows where a redriven partition ends.
+        if letter_partition(job.partition).is_some() {
+            continue;
+        }
         let known = newest.entry(job.partition).or_insert(*job);
         *known = (*known).max(*job);
     }

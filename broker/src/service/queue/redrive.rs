@@ -2,20 +2,18 @@
 
 mod cursor;
 pub(crate) mod discard;
-pub(in crate::service) mod freeze;
+pub(crate) mod holds;
 pub(crate) mod list;
-mod publish;
 mod source;
 
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::groups::coordinator::{audited, coordinator_deadline};
-use crate::service::topics::Topic;
 use cursor::Position;
 use pubsub_core::feature::Feature;
-use pubsub_core::group::redrive::{Excluded, Exclusion, Letter, Marks, Plan, TooManyRanges};
-use pubsub_core::group::requests;
+use pubsub_core::group::redrive::{Excluded, Exclusion, Marks, Plan};
+use pubsub_core::group::requests::{self, NotRedriven};
 use pubsub_core::ids::{GroupId, Offset};
 use pubsub_core::limits::{REDRIVE_RANGES_MAX, REDRIVE_STEP_LETTERS};
 use pubsub_core::wire::error::ProblemCode;
@@ -23,7 +21,6 @@ use pubsub_core::wire::redrive::{DeadLetterId, RedriveRequest, Redriven, Skipped
 use source::{Budget, Located, Source, locate};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use uuid::Uuid;
 
 /// The offsets that a caller has selected, by partition.
 type Selection = BTreeMap<u32, BTreeSet<Offset>>;
@@ -33,9 +30,8 @@ type Selection = BTreeMap<u32, BTreeSet<Offset>>;
 ///
 /// # Errors
 /// Fails with 401 or 403 if the caller lacks permission, and with 404 if the topic or the group
-/// does not exist. Fails with `CONFLICT` if the topic is compacted, and with `UNSUPPORTED` if the
-/// cluster's feature level does not allow redrives yet. Can also fail with any error of a publish.
-/// Retrying is safe.
+/// does not exist. Fails with `CONFLICT` if the queue can take no more redriven jobs, and with
+/// `UNSUPPORTED` if the cluster's feature level does not allow redrives yet. Retrying is safe.
 ///
 /// # Cancel safety
 /// Dropping the future does not stop the redrive.
@@ -45,8 +41,6 @@ pub(crate) async fn redrive(
     group: GroupId,
     request: RedriveRequest,
 ) -> ServiceResult<Redriven> {
-    // The redrive continues if the client disconnects. Otherwise a step that the coordinator has
-    // logged (an intent) could be left unfinished.
     let change = {
         let (service, cx, group) = (service.clone(), cx.clone(), group.clone());
         async move { run(&service, &cx, &group, &request).await }
@@ -60,12 +54,15 @@ async fn run(
     group: &GroupId,
     request: &RedriveRequest,
 ) -> ServiceResult<Redriven> {
+    // Anyone who may publish to the dead-letter topic can write the jobs that a redrive adds.
     cx.may_publish(&request.topic)?;
     let Located { topic, source, .. } = locate(service, cx, group, &request.topic).await?;
     let selection = request.dead_letters.as_deref().map(selection).transpose()?;
     let dead_letters = source.as_ref().map(|source| &source.dead_letters);
     let after = Position::parse(request.after.as_deref(), dead_letters, "body")?;
-    check(service, &topic).await?;
+    service
+        .require_level(Feature::Release0_6, "redriving dead letters")
+        .await?;
 
     let mut totals = Redriven::new(group.as_str(), topic.name.as_str());
     let Some(source) = source else {
@@ -123,23 +120,6 @@ fn selection(ids: &[DeadLetterId]) -> ServiceResult<Selection> {
     Ok(selection)
 }
 
-async fn check(service: &Service, topic: &Topic) -> ServiceResult<()> {
-    if topic.entry.config.compact {
-        let detail = format!(
-            "topic {} is compacted, so a redriven record would replace a newer value of its key: process the \
-             dead letters from the dead-letter topic instead",
-            topic.name
-        );
-        return Err(ServiceError::new(ProblemCode::Conflict, detail));
-    }
-    service.request_queue_history();
-    service
-        .require_level(Feature::Redrive, "redriving dead letters")
-        .await?;
-    service.adopts(Feature::RedrivenFailures).await;
-    Ok(())
-}
-
 /// Returns a "skipped" entry for each selected offset that is at or past the end of its partition
 /// of the dead-letter topic.
 fn beyond(selection: Option<&Selection>, ends: &[Offset]) -> Vec<SkippedDeadLetter> {
@@ -163,6 +143,12 @@ pub(in crate::service) fn too_many_ranges() -> ServiceError {
         "the redriven dead letters of a queue can form at most {REDRIVE_RANGES_MAX} separate ranges: redrive all \
          dead letters, or purge old ones from the dead-letter topic"
     );
+    ServiceError::new(ProblemCode::Conflict, detail)
+}
+
+fn occupied() -> ServiceError {
+    let detail = "the queue still has redriven jobs from an earlier dead-letter topic, or its coordinator has \
+        no memory for more: let its workers finish them, and repeat the redrive";
     ServiceError::new(ProblemCode::Conflict, detail)
 }
 
@@ -221,31 +207,6 @@ impl Redrive<'_> {
         Ok(self.totals)
     }
 
-    /// Adds `found` dead letters to `totals.already_redriven`, except for those that this redrive
-    /// has already counted as redriven.
-    ///
-    /// Completing another request's unfinished step can publish dead letters that this redrive has
-    /// not reached yet. `counted_ahead` is the number of those dead letters.
-    fn count_passed(&mut self, found: u64) {
-        let counted = found.min(self.position.counted_ahead);
-        self.position.counted_ahead -= counted;
-        self.totals.already_redriven += found - counted;
-    }
-
-    /// Returns whether this redrive has yet to reach the dead letter at `offset`. Returns `false`
-    /// for a dead letter that the request did not select.
-    fn is_ahead(&self, partition: u32, offset: Offset) -> bool {
-        let is_selected =
-            |all: &Selection| all.get(&partition).is_some_and(|it| it.contains(&offset));
-        (partition, offset) >= (self.position.partition, self.position.offset)
-            && self
-                .position
-                .ends
-                .get(partition as usize)
-                .is_some_and(|end| offset < *end)
-            && self.selection.as_ref().is_none_or(is_selected)
-    }
-
     /// Returns the first offset in `offsets` that must be read, or `offsets.end` if there is none.
     /// Dead letters that were already redriven are skipped, and are added to
     /// `totals.already_redriven`.
@@ -265,7 +226,7 @@ impl Redrive<'_> {
             return from;
         };
         let next = marks.skip(from);
-        self.count_passed(marks.count(from..next.min(offsets.end)));
+        self.totals.already_redriven += marks.count(from..next.min(offsets.end));
         next
     }
 
@@ -293,10 +254,9 @@ impl Redrive<'_> {
             .memory
             .admit_copy(&source.dead_letters.entry.config)
             .await;
-        let mut page = source
+        let page = source
             .read(partition, offsets.clone(), REDRIVE_STEP_LETTERS, &wants)
             .await?;
-        source.add_kafka_forms(partition, &mut page).await?;
         let next = if selected.is_some() {
             page.next
         } else {
@@ -354,15 +314,14 @@ impl Redrive<'_> {
         };
 
         let plan = Plan {
-            id: Uuid::new_v4(),
             topic: source.topic.id,
             partition,
             ranges,
             candidates,
         };
-        self.execute(plan, &page.letters).await?;
+        self.execute(plan).await?;
 
-        self.count_passed(redriven_before);
+        self.totals.already_redriven += redriven_before;
         self.totals.discarded += discarded;
         self.totals.processed += processed;
         self.totals.skipped.append(&mut skipped);
@@ -370,57 +329,29 @@ impl Redrive<'_> {
         Ok(next)
     }
 
-    /// Publishes the dead letters in `plan`, and marks them as redriven. If the coordinator still
-    /// has an open intent (a redrive step that was logged but not finished), that step is completed
-    /// first.
-    async fn execute(&mut self, plan: Plan, letters: &[Letter]) -> ServiceResult<()> {
-        let Source {
-            service, cx, topic, ..
-        } = &self.source;
-        if !plan.candidates.is_empty() {
-            let bytes = plan.candidates.iter().map(|one| one.bytes).sum();
-            service
-                .quotas
-                .admit_publish(cx, topic.name.as_str(), bytes)?;
+    /// Makes jobs of the dead letters in `plan`, and marks them as redriven.
+    async fn execute(&mut self, plan: Plan) -> ServiceResult<()> {
+        let source = &self.source;
+        let service = source.service;
+        let partition = plan.partition;
+        let planned: Vec<Offset> = plan.candidates.iter().map(|one| one.offset).collect();
+        if !planned.is_empty() {
+            holds::announce(service, source.dead_letters.id).await?;
         }
-        discard::reinstate(&self.source, &self.excluded, &plan).await?;
+        discard::reinstate(source, &self.excluded, &plan).await?;
 
-        // Several requests may work on the same intent (a redrive step that the coordinator has
-        // logged). Only the request that closes the intent counts its dead letters as redriven, so
-        // that the counts of concurrent requests add up to the correct total.
-        let deadline = coordinator_deadline();
-        loop {
-            cx.may_publish(topic.name.as_str())?;
-            let begin = requests::begin_redrive(self.source.ledger(), plan.clone());
-            let intent = match service.group(begin, coordinator_deadline()).await? {
-                Ok(Some(intent)) => intent,
-                Ok(None) => break,
-                Err(TooManyRanges) => return Err(too_many_ranges()),
-            };
+        source.cx.may_publish(source.topic.name.as_str())?;
+        let request = requests::redrive(source.ledger(), plan);
+        let returned = match service.group(request, coordinator_deadline()).await? {
+            Ok(offsets) => offsets.len() as u64,
+            Err(NotRedriven::TooManyRanges) => return Err(too_many_ranges()),
+            Err(NotRedriven::Occupied) => return Err(occupied()),
+        };
+        service.metrics.dead_letters_redriven.inc_by(returned);
+        source.delete_from_queue(partition, &planned).await?;
 
-            let is_here = intent.partition == plan.partition;
-            let closed = self
-                .source
-                .complete(&intent, if is_here { letters } else { &[] })
-                .await?;
-            self.totals.redriven += closed.len() as u64;
-            let ahead = closed
-                .iter()
-                .filter(|offset| self.is_ahead(intent.partition, **offset))
-                .count();
-            self.position.counted_ahead = self.position.counted_ahead.saturating_add(ahead as u64);
-
-            // The coordinator returned an intent (a logged redrive step), which is now complete. If
-            // that intent was this request's own plan, stop. If it belonged to another request,
-            // loop and submit the plan again.
-            if intent.id == plan.id {
-                break;
-            }
-            if tokio::time::Instant::now() >= deadline {
-                return Err(source::busy());
-            }
-        }
-        self.count_passed(plan.candidates.len() as u64);
+        self.totals.redriven += returned;
+        self.totals.already_redriven += planned.len() as u64 - returned;
         Ok(())
     }
 }

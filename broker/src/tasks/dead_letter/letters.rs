@@ -19,6 +19,13 @@ use std::collections::BTreeMap;
 /// The header that carries the original record's key in a dead letter, if compaction removed the
 /// record before it could be copied.
 const KEY_HEADER: &str = "dead-letter-key";
+/// The headers that describe the original record. A redriven job that fails again keeps them.
+const ORIGIN_HEADERS: [&str; 4] = [
+    TOPIC_ID_HEADER,
+    PARTITION_HEADER,
+    OFFSET_HEADER,
+    PUBLISHED_HEADER,
+];
 /// Maximum size of a batch of several dead letters, in bytes. Each step of a redrive also reads the
 /// batch that no longer fits into it, so a batch must be much smaller than a step.
 const BATCH_BYTES: usize = REDRIVE_BATCH_BYTES / 4;
@@ -65,7 +72,8 @@ impl Letters {
             let plain = if topic.grown { letter.dense()? } else { vec![] };
             let key = plain.iter().flat_map(Batch::records).find_map(|it| it.key);
 
-            let origin = job.dead_letter.place.partition;
+            let failed = &job.dead_letter;
+            let origin = failed.redriven_from.unwrap_or(failed.place).partition;
             let partition = partition_of_copy(topic, origin, key, partitions);
             all.entry(partition).or_default().push(job, letter);
         }
@@ -107,14 +115,18 @@ pub(super) fn copy(
 ) -> Option<Batch> {
     let headers: Map<String, Value> = serde_json::from_slice(record.headers).unwrap_or_default();
     // A record counts as a dead letter only in the dead-letter topic that its headers refer to. In
-    // any other topic it is an ordinary job, even with dead-letter headers. Those headers can come
-    // from a redrive, or from a publisher that copied them.
-    if is_dead_letter_in(&headers, topic) {
+    // any other topic it is an ordinary job, even with dead-letter headers. A redriven job has them,
+    // and a publisher may have copied them.
+    let is_redriven = dead_letter.redriven_from.is_some();
+    if !is_redriven && is_dead_letter_in(&headers, topic) {
         return None;
     }
 
     let mut added = history(dead_letter, topic);
     added.push((PUBLISHED_HEADER, Some(record.timestamp_ms.to_string())));
+    if is_redriven {
+        added.retain(|(name, _)| !ORIGIN_HEADERS.contains(name));
+    }
 
     // With the dead-letter headers, the copy may exceed the record size limit, but it must still
     // fit in a batch. If it does not, omit those headers. A copy gets that large only if escaped
@@ -162,7 +174,7 @@ fn history(dead_letter: &DeadLetter, topic: &TopicName) -> Vec<(&'static str, Op
 
 /// Builds the dead letter for a job whose record was removed by compaction. The dead letter has a
 /// null value and no key, and carries the original key in a header instead. If it had the original
-/// key, republishing it (a redrive) would overwrite that key's newer value with an empty one.
+/// key, republishing it would overwrite that key's newer value with an empty one.
 pub(super) fn notice(
     dead_letter: &DeadLetter,
     topic: &TopicName,

@@ -155,6 +155,7 @@ mod tests {
     fn add(turns: &mut Turns, tenant: &str, group: &str, partition: u32, offset: Offset) {
         let topic = TopicId(uuid::Uuid::nil());
         let (mut jobs, _) = DeadLetterJob::all(vec![DeadLetter {
+            redriven_from: None,
             group: GroupId::try_from(group).unwrap(),
             place: TopicPartition { topic, partition },
             delivery: 1,

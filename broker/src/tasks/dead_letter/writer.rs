@@ -82,7 +82,9 @@ impl Writer {
 
     async fn write_page(&self, first: &DeadLetter, jobs: &mut Jobs) -> ServiceResult<()> {
         let image = self.service.image().await?;
-        let Some(topic) = Topic::of(&image, first.place.topic) else {
+        let place = first.redriven_from.unwrap_or(first.place);
+        let topics = Topic::of(&image, first.place.topic).zip(Topic::of(&image, place.topic));
+        let Some((topic, source)) = topics else {
             for job in std::mem::take(jobs).into_values() {
                 job.finish(DeadLetterOutcome::Gone);
             }
@@ -95,12 +97,12 @@ impl Writer {
             return writable;
         }
 
-        let _admitted = self.service.memory.admit_copy(&topic.entry.config).await;
+        let _admitted = self.service.memory.admit_copy(&source.entry.config).await;
         let reader = OriginalsReader {
             service: &self.service,
             cache: &self.cache,
-            topic: &topic,
-            place: first.place,
+            topic: &source,
+            place,
         };
         let last = jobs.last_key_value().map_or(first.offset, |(key, _)| key.0);
         let originals = reader.read(first.offset..last + 1).await?;
@@ -109,7 +111,9 @@ impl Writer {
         let mut is_blocked = false;
         while let Some(job) = next_job(jobs, first, originals.page.reach.end) {
             tokio::task::coop::consume_budget().await;
-            let need = self.need(&reader, &originals, &job.dead_letter).await;
+            let need = self
+                .need(&topic, &reader, &originals, &job.dead_letter)
+                .await;
             match need {
                 Need::Nothing(outcome) => job.finish(outcome),
                 Need::Letter(_) if writable.is_err() => is_blocked = true,
@@ -137,7 +141,7 @@ impl Writer {
         let (group, to) = (&letter.group, letter.to.as_ref());
         authorize(service, &topic.name, group, to, letter.principal.as_ref())?;
 
-        let partition = letter.place.partition;
+        let partition = letter.redriven_from.unwrap_or(letter.place).partition;
         if let Some(reason) = obstacle(service, topic, group, to, partition..partition + 1) {
             return Err(unavailable(reason));
         }
@@ -149,12 +153,12 @@ impl Writer {
 
     async fn need(
         &self,
+        topic: &Topic,
         reader: &OriginalsReader<'_>,
         originals: &Originals,
         letter: &DeadLetter,
     ) -> Need {
         let Originals { page, log_start } = originals;
-        let topic = reader.topic;
         if letter.offset < *log_start {
             return Need::Nothing(DeadLetterOutcome::Gone);
         }
@@ -168,7 +172,7 @@ impl Writer {
             }
             // The record is missing although its offset is not below the log start, so compaction
             // removed it. Write a dead letter that reports the removal.
-            None if topic.entry.config.compact => {
+            None if reader.topic.entry.config.compact => {
                 let key = successor_key(reader, letter).await;
                 notice(letter, &topic.name, key)
             }
@@ -234,8 +238,10 @@ impl Writer {
 fn next_job(jobs: &mut Jobs, first: &DeadLetter, end: Offset) -> Option<DeadLetterJob> {
     let entry = jobs.first_entry()?;
     let letter = &entry.get().dead_letter;
-    let belongs =
-        letter.offset < end && letter.to == first.to && letter.principal == first.principal;
+    let belongs = letter.offset < end
+        && letter.redriven_from == first.redriven_from
+        && letter.to == first.to
+        && letter.principal == first.principal;
     belongs.then(|| entry.remove())
 }
 

@@ -1,6 +1,7 @@
 //! Deletes the records that all of a topic's `retention_groups` have finished.
 
 use super::POLL_INTERVAL;
+use super::held::Trimmer;
 use crate::cluster::broker::Broker;
 use crate::service::Service;
 use crate::service::groups::retention::confirmed_offsets;
@@ -35,8 +36,9 @@ pub(super) async fn run(service: &Service) {
         }
 
         let confirmed = confirmed_offsets(service, groups_to_ask(broker, &topics)).await;
+        let mut trimmer = Trimmer::new(service);
         for topic in &topics {
-            trim(broker, topic, &confirmed).await;
+            trim(&mut trimmer, topic, &confirmed).await;
         }
     }
 }
@@ -77,7 +79,9 @@ fn groups_to_ask(broker: &Broker, topics: &[LedTopic]) -> BTreeSet<GroupId> {
         .collect()
 }
 
-async fn trim(broker: &Broker, topic: &LedTopic, confirmed: &ConfirmedOffsets) {
+async fn trim(trimmer: &mut Trimmer<'_>, topic: &LedTopic, confirmed: &ConfirmedOffsets) {
+    let broker = trimmer.broker();
+
     // A group may have been added while the coordinators were being asked.
     let Some(image) = broker.image() else {
         return;
@@ -103,7 +107,7 @@ async fn trim(broker: &Broker, topic: &LedTopic, confirmed: &ConfirmedOffsets) {
             view.last_stable(),
         );
         if let Some(end) = end.filter(|end| *end > view.log_start) {
-            broker.trim(partition, view.leader_epoch, end).await;
+            trimmer.trim(partition, view.leader_epoch, end).await;
         }
     }
 }

@@ -31,6 +31,10 @@ pub struct TopicEntry {
     /// time. Set from [`crate::feature::Feature::EarlierExpiry`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tombstones_expired_ms: Option<i64>,
+    /// Whether dead letters were ever redriven from this topic, so that queues may still need its
+    /// records. Set from [`crate::feature::Feature::Release0_6`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_redrives: bool,
 }
 
 impl TopicEntry {

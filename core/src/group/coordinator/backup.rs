@@ -59,6 +59,7 @@ impl Groups {
         }
 
         all.extend(self.redrives.export(&name_of));
+        all.extend(self.export_redriven_jobs(now, &name_of));
         all
     }
 
@@ -71,6 +72,9 @@ impl Groups {
         saved: &Progress,
     ) -> Result<Result<(), TooManyRanges>, GroupError> {
         if let (Some(group), Some(redriven)) = (&saved.group_id, &saved.redriven) {
+            if saved.has_redriven_jobs() {
+                self.import_redriven_jobs(now, (group, &redriven.topic), topic, saved)?;
+            }
             let dead_letters = TopicPartition {
                 topic,
                 partition: saved.partition,

@@ -11,7 +11,7 @@ use crate::control::Ticket;
 use crate::group::kafka::{self, CONSUMER, Heartbeat, Partitions};
 use crate::group::membership::Joining;
 use crate::group::records::{Finished, Position};
-use crate::group::redrive::{self, LedgerId, TooManyRanges};
+use crate::group::redrive::{self, TooManyRanges};
 use crate::group::work::jobs::JobOperation;
 use crate::group::work::{SettingsChange, WorkRequest};
 use crate::group::{
@@ -128,12 +128,12 @@ impl Groups {
             } => self
                 .mirror(now, &reader, (topic, generation), *edit)
                 .map(done),
-            GroupRequest::Settle { topics } => self.settle(&topics).map(|()| {
-                let intents = self.redrives.intents_of(&topics);
-                GroupReply::Settled { intents }
+            GroupRequest::Settle { topics } => self.settle(&topics).map(done),
+            GroupRequest::Holds { topic } => Ok(GroupReply::Holds {
+                offsets: self.work.holds(topic),
             }),
             GroupRequest::Redrive { ledger, operation } => self
-                .redrive(ledger, operation)
+                .redrive(now, ledger, operation, actions)
                 .map(|outcome| GroupReply::Redrive { outcome }),
             GroupRequest::Purged { topic, log_starts } => {
                 self.work.purged(topic, &log_starts);
@@ -531,39 +531,6 @@ impl Groups {
                 Ok(GroupReply::Done)
             }
         }
-    }
-
-    pub(super) fn redrive(
-        &mut self,
-        id: LedgerId,
-        operation: redrive::Operation,
-    ) -> Result<redrive::RedriveReply, GroupError> {
-        // Reject a redrive whose group or topics were just deleted. The deletion's cleanup has
-        // already run, so nothing would ever remove this redrive's state from the coordinator's
-        // log.
-        let target = match &operation {
-            redrive::Operation::Begin(plan) => Some(plan.topic),
-            redrive::Operation::Discard(_) => Some(id.dead_letter_topic),
-            redrive::Operation::Read(_)
-            | redrive::Operation::Finish(_)
-            | redrive::Operation::ReadExcluded
-            | redrive::Operation::Reinstate(..) => None,
-        };
-        if let Some(target) = target {
-            if self.deleted.contains(&id.dead_letter_topic) || self.deleted.contains(&target) {
-                return Err(GroupError::Unavailable);
-            }
-            if !self.work.has_group(&id.group) && !self.positions.has_group(&id.group) {
-                return Err(GroupError::NotFound);
-            }
-        }
-
-        let dead_letter_queue = QueueId::new(&id.group, id.dead_letter_topic);
-        let mut outcome = self.redrives.request(id, operation, &mut self.next);
-        if let redrive::RedriveReply::Excluded(excluded) = &mut outcome {
-            excluded.processed = self.work.processed(&dead_letter_queue);
-        }
-        Ok(outcome)
     }
 
     fn kafka(

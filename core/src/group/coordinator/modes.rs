@@ -32,7 +32,7 @@ impl Groups {
                 positions.iter().any(|(topic, ..)| is_read_only(*topic))
             }
             GroupRequest::Redrive {
-                operation: redrive::Operation::Begin(plan),
+                operation: redrive::Operation::Return(plan),
                 ledger,
             } => is_read_only(plan.topic) || is_read_only(ledger.dead_letter_topic),
             GroupRequest::Redrive {
@@ -133,6 +133,14 @@ impl Groups {
                     && id.dead_letter_topic == topic
             });
             self.next.records.extend(ledgers);
+
+            let queue_topic = self.topic_named(redriven.topic.as_str());
+            let is_removed = |id: &QueueId, letters: TopicId| {
+                reader.group() == Some(&id.group)
+                    && queue_topic == Some(id.topic)
+                    && letters == topic
+            };
+            self.work.drop_redriven(is_removed, &mut self.next);
             return;
         }
 

@@ -2,7 +2,7 @@
 //!
 //! Lag is the number of offsets below the high watermark that a group has not processed and that
 //! retention has not deleted. In a work queue, jobs that were acknowledged out of order count as
-//! processed, and a job in flight always counts as lag.
+//! processed, and jobs in flight and unfinished redriven jobs always count as lag.
 
 use super::Groups;
 use crate::Mono;
@@ -44,6 +44,7 @@ impl Standing {
             finished,
             finished_end,
             out,
+            redriven,
             ..
         } = self.queue.unwrap_or_default();
         // Count the unfinished offsets: the end of the log minus `finished`, the number of finished
@@ -56,7 +57,7 @@ impl Standing {
             .saturating_sub(finished);
         // Jobs in flight count even if retention has deleted their records, so that an autoscaler
         // does not remove a busy worker.
-        ends.lag(self.committed).min(unfinished).max(out)
+        (ends.lag(self.committed).min(unfinished) + redriven).max(out)
     }
 
     /// Returns whether the lag counts finished jobs. That happens if deleted records precede them,

@@ -1,16 +1,173 @@
-//! The coordinator's redrive ledgers. A redrive publishes dead letters to their original topic
-//! again, and a ledger records which dead letters have been redriven. This module handles requests
-//! to the ledgers, creates their log records, and exports and imports them for backups.
+//! Redrives in the coordinator. A redrive adds jobs to a queue, and a ledger records which dead
+//! letters have been redriven. This module handles the requests, and exports and imports both for
+//! backups.
 
 use super::losses::LostEnds;
 use super::round::Round;
-use crate::backup::{Progress, RedrivenLetters};
+use super::work::QueueId;
+use super::{Action, Groups};
+use crate::Mono;
+use crate::backup::{Progress, QUEUE_RANGES_MAX, RedrivenLetters};
+use crate::group::GroupError;
 use crate::group::records::{self, Record};
 use crate::group::redrive::{
-    Change, Intent, Ledger, LedgerId, Marks, Operation, RedriveReply, TooManyRanges,
+    Change, Ledger, LedgerId, Marks, Operation, Plan, RedriveReply, TooManyRanges,
 };
-use crate::ids::{GroupId, TopicId, TopicPartition};
-use std::collections::{BTreeMap, BTreeSet};
+use crate::ids::{GroupId, TopicId, TopicName, TopicPartition};
+use std::collections::BTreeMap;
+
+/// The parts of a ledger's entries in a backup. Part 0 has its ranges.
+const FAILURES_PART: u32 = 1;
+const FIRST_JOBS_PART: u32 = 2;
+
+impl Groups {
+    pub(super) fn redrive(
+        &mut self,
+        now: Mono,
+        id: LedgerId,
+        operation: Operation,
+        actions: &mut Vec<Action>,
+    ) -> Result<RedriveReply, GroupError> {
+        match operation {
+            Operation::Return(plan) => return self.return_letters(now, id, plan, actions),
+            Operation::Publish(_) => return Err(GroupError::Unavailable),
+            Operation::Discard(_) => self.require_live(&id, id.dead_letter_topic)?,
+            Operation::Read(_) | Operation::ReadExcluded | Operation::Reinstate(..) => {}
+        }
+
+        let (mut outcome, change) = self.redrives.decide(&id, operation);
+        if let RedriveReply::Excluded(excluded) = &mut outcome {
+            let dead_letter_queue = QueueId::new(&id.group, id.dead_letter_topic);
+            excluded.processed = self.work.processed(&dead_letter_queue);
+        }
+        self.redrives.log(id, change, &mut self.next);
+        Ok(outcome)
+    }
+
+    /// Fails if the group or a topic was just deleted. The deletion's cleanup has already run, so
+    /// nothing would ever remove new state from the coordinator's log.
+    fn require_live(&self, id: &LedgerId, topic: TopicId) -> Result<(), GroupError> {
+        if self.deleted.contains(&id.dead_letter_topic) || self.deleted.contains(&topic) {
+            return Err(GroupError::Unavailable);
+        }
+        if !self.work.has_group(&id.group) && !self.positions.has_group(&id.group) {
+            return Err(GroupError::NotFound);
+        }
+        Ok(())
+    }
+
+    fn return_letters(
+        &mut self,
+        now: Mono,
+        id: LedgerId,
+        plan: Plan,
+        actions: &mut Vec<Action>,
+    ) -> Result<RedriveReply, GroupError> {
+        self.require_live(&id, plan.topic)?;
+        let queue = QueueId::new(&id.group, plan.topic);
+        let letters = TopicPartition {
+            topic: id.dead_letter_topic,
+            partition: plan.partition,
+        };
+
+        let (outcome, change) = self.redrives.decide(&id, Operation::Return(plan));
+        if let RedriveReply::Returned(offsets) = &outcome
+            && !offsets.is_empty()
+        {
+            // Only workers get redriven jobs.
+            let consumers = self.consumer_activity(&id.group, queue.topic);
+            if self
+                .work
+                .is_consumer_group(&queue, consumers, &self.positions)
+            {
+                return Err(GroupError::Polls);
+            }
+            if self.work.has_other_letters(&queue, letters.topic)
+                || !self.work.has_room_for_letters(&queue)
+            {
+                return Ok(RedriveReply::Occupied);
+            }
+
+            // The jobs are logged before the ledger, so that a failover cannot lose them (W3).
+            let offsets = Marks::of(offsets.iter().map(|offset| (*offset, offset + 1)));
+            let (positions, next) = (&mut self.positions, &mut self.next);
+            self.work
+                .redrive(now, &queue, (letters, &offsets), positions, next);
+            self.work.serve(now, &queue, next, actions);
+        }
+        self.redrives.log(id, change, &mut self.next);
+        Ok(outcome)
+    }
+
+    /// Exports the unfinished redriven jobs, as entries of their dead-letter topics. Skips topics
+    /// for which `name_of` returns `None`.
+    pub(super) fn export_redriven_jobs(
+        &self,
+        now: Mono,
+        name_of: impl Fn(TopicId) -> Option<String>,
+    ) -> Vec<Progress> {
+        let mut all = Vec::new();
+        for jobs in self.work.export_redriven(now) {
+            let topic = name_of(jobs.id.topic).and_then(|it| TopicName::try_from(it.as_str()).ok());
+            let Some((topic, name)) = topic.zip(name_of(jobs.letters.topic)) else {
+                continue;
+            };
+
+            let mut ranges = jobs.unfinished.spans().chunks(QUEUE_RANGES_MAX);
+            let mut retries = jobs.retries.into_iter();
+            for part in FIRST_JOBS_PART.. {
+                let mut letters = RedrivenLetters::new(topic.clone(), Marks::default());
+                letters.unfinished = Marks::default().with(ranges.next().unwrap_or_default());
+                let place = (name.as_str(), jobs.letters.partition);
+                let mut progress = entry(&jobs.id.group, place, part, letters);
+                progress.retries = retries.next().unwrap_or_default();
+                if !progress.has_redriven_jobs() {
+                    break;
+                }
+                all.push(progress);
+            }
+        }
+        all
+    }
+
+    /// Imports the unfinished redriven jobs in an entry of the dead-letter topic `letters`.
+    pub(super) fn import_redriven_jobs(
+        &mut self,
+        now: Mono,
+        (group, topic): (&GroupId, &TopicName),
+        letters: TopicId,
+        saved: &Progress,
+    ) -> Result<(), GroupError> {
+        // The sender has seen the topic, so this broker's image is behind.
+        let topic = self.topic_named(topic.as_str());
+        let id = QueueId::new(group, topic.ok_or(GroupError::Unavailable)?);
+        if self.work.has_other_letters(&id, letters) {
+            return Err(GroupError::NotEmpty);
+        }
+
+        let (positions, next) = (&mut self.positions, &mut self.next);
+        self.work
+            .import_redriven(now, (&id, letters), saved, positions, next);
+        Ok(())
+    }
+}
+
+/// Returns a backup's entry about a queue's dead letters in one partition of a topic.
+fn entry(
+    group: &GroupId,
+    (topic, partition): (&str, u32),
+    part: u32,
+    letters: RedrivenLetters,
+) -> Progress {
+    let mut progress = Progress::default();
+    progress.topic = topic.to_owned();
+    progress.partition = partition;
+    progress.part = part;
+    progress.group_id = Some(group.clone());
+    progress.committed = -1;
+    progress.redriven = Some(letters);
+    progress
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Ledgers(BTreeMap<LedgerId, Ledger>);
@@ -61,46 +218,11 @@ impl Ledgers {
         ids.into_iter().map(|id| self.change(id, None)).collect()
     }
 
-    /// Cleans up after topics are deleted. If a ledger's dead-letter topic was deleted, the ledger
-    /// is deleted. If a ledger has an open intent (an unfinished redrive step) that publishes to a
-    /// deleted topic, the intent is abandoned. Returns the log records for these changes.
-    pub(super) fn drop_topics(&mut self, deleted: &BTreeSet<TopicId>) -> Vec<Record> {
-        let mut records = self.forget(|id| deleted.contains(&id.dead_letter_topic));
-        let is_stranded = |ledger: &Ledger| {
-            ledger
-                .intent()
-                .is_some_and(|intent| deleted.contains(&intent.topic))
-        };
-        let ids: Vec<LedgerId> = self
-            .0
-            .iter()
-            .filter(|(_, ledger)| is_stranded(ledger))
-            .map(|(id, _)| id.clone())
-            .collect();
-        records.extend(
-            ids.into_iter()
-                .map(|id| self.change(id, Some(Change::Abandon))),
-        );
-        records
-    }
-
     pub(super) fn redriven_or_discarded(&self, id: &LedgerId, partition: u32) -> Marks {
         self.0.get(id).map_or_else(Marks::default, |ledger| {
             let discarded = ledger.discarded_of(partition);
             ledger.marks_of(partition).with(discarded.spans())
         })
-    }
-
-    /// Returns the open intents that publish to one of the topics, or copy dead letters from one.
-    pub(super) fn intents_of(&self, topics: &[TopicId]) -> Vec<(LedgerId, Intent)> {
-        self.0
-            .iter()
-            .filter_map(|(id, ledger)| Some((id, ledger.intent()?)))
-            .filter(|(id, intent)| {
-                topics.contains(&intent.topic) || topics.contains(&id.dead_letter_topic)
-            })
-            .map(|(id, intent)| (id.clone(), intent.clone()))
-            .collect()
     }
 
     /// Exports the ranges of redriven and discarded dead letters for a backup. A ledger yields one
@@ -112,22 +234,11 @@ impl Ledgers {
             let Some(name) = name_of(id.dead_letter_topic) else {
                 continue;
             };
-            let entry = |partition, part, letters| {
-                let mut progress = Progress::default();
-                progress.topic = name.clone();
-                progress.partition = partition;
-                progress.part = part;
-                progress.group_id = Some(id.group.clone());
-                progress.committed = -1;
-                progress.redriven = Some(letters);
-                progress
-            };
-
             for partition in ledger.partitions() {
                 let mut letters =
                     RedrivenLetters::new(id.topic.clone(), ledger.marks_of(partition));
                 letters.discarded = ledger.discarded_of(partition);
-                all.push(entry(partition, 0, letters));
+                all.push(entry(&id.group, (&name, partition), 0, letters));
             }
 
             // The hashes belong to no partition, and outlive the ranges. As a later part, they are
@@ -135,26 +246,21 @@ impl Ledgers {
             let mut letters = RedrivenLetters::new(id.topic.clone(), Marks::default());
             letters.failures = ledger.failures();
             if !letters.failures.is_empty() {
-                all.push(entry(0, 1, letters));
+                all.push(entry(&id.group, (&name, 0), FAILURES_PART, letters));
             }
         }
         all
     }
 
-    pub(super) fn request(
-        &mut self,
-        id: LedgerId,
-        operation: Operation,
-        next: &mut Round,
-    ) -> RedriveReply {
+    fn decide(&self, id: &LedgerId, operation: Operation) -> (RedriveReply, Option<Change>) {
         let empty = Ledger::default();
-        let ledger = self.0.get(&id).unwrap_or(&empty);
+        self.0.get(id).unwrap_or(&empty).decide(operation)
+    }
 
-        let (outcome, change) = ledger.decide(operation);
+    fn log(&mut self, id: LedgerId, change: Option<Change>, next: &mut Round) {
         if change.is_some() {
             next.records.push(self.change(id, change));
         }
-        outcome
     }
 
     /// Imports the ranges of redriven and discarded dead letters from a backup, for one partition of
@@ -188,159 +294,4 @@ impl Ledgers {
 }
 
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-    use crate::group::coordinator::Groups;
-    use crate::group::redrive::{Candidate, Plan};
-    use crate::group::work::SettingsChange;
-    use crate::group::{GroupError, GroupReply, GroupRequest};
-    use uuid::Uuid;
-
-    const QUEUE: TopicId = TopicId(Uuid::from_u128(1));
-    const DEAD: TopicId = TopicId(Uuid::from_u128(2));
-
-    fn id() -> LedgerId {
-        LedgerId {
-            group: "a/b".try_into().unwrap(),
-            topic: "jobs".try_into().unwrap(),
-            dead_letter_topic: DEAD,
-        }
-    }
-
-    fn begin(offset: u64) -> Operation {
-        let candidates = vec![Candidate {
-            offset,
-            job: offset,
-            target: 0,
-            is_kafka: false,
-            bytes: 1,
-        }];
-        let id = Uuid::from_u128(offset.into());
-        let ranges = vec![(offset, offset + 1)];
-        Operation::Begin(Plan {
-            id,
-            topic: QUEUE,
-            partition: 3,
-            ranges,
-            candidates,
-        })
-    }
-
-    /// Returns a coordinator that has finished redriving the dead letter at offset 5, and has
-    /// started but not finished redriving the dead letter at offset 7.
-    fn coordinator() -> Groups {
-        let mut groups = Groups::new();
-        groups
-            .configure(id().group, QUEUE, SettingsChange::default())
-            .unwrap();
-        for operation in [begin(5), Operation::Finish(Uuid::from_u128(5)), begin(7)] {
-            groups.redrive(id(), operation).unwrap();
-        }
-        groups
-    }
-
-    fn replayed(records: &[Record]) -> BTreeMap<LedgerId, Ledger> {
-        let mut groups = Groups::new();
-        records
-            .iter()
-            .for_each(|(key, value)| groups.replay(key, value.as_deref(), 0));
-        assert!(groups.foreign.is_empty());
-        groups.redrives.0
-    }
-
-    #[test]
-    fn the_log_and_its_snapshot_restore_marks_and_the_open_intent() {
-        let groups = coordinator();
-        assert!(groups.redrives.0[&id()].intent().is_some());
-        assert_eq!(replayed(&groups.next.records), groups.redrives.0);
-        assert_eq!(replayed(&groups.snapshot(0)), groups.redrives.0);
-    }
-
-    #[test]
-    fn an_open_intent_is_found_by_either_of_its_topics() {
-        let mut groups = coordinator();
-        let other = TopicId(Uuid::from_u128(3));
-        let counts = [QUEUE, DEAD, other].map(|topic| groups.redrives.intents_of(&[topic]).len());
-        assert_eq!(counts, [1, 1, 0]);
-
-        let finish = Operation::Finish(Uuid::from_u128(7));
-        groups.redrive(id(), finish).unwrap();
-        assert!(groups.redrives.intents_of(&[QUEUE, DEAD]).is_empty());
-    }
-
-    #[test]
-    fn a_ledger_is_deleted_with_its_group_or_its_dead_letter_topic() {
-        let mut groups = coordinator();
-        groups.delete(&id().group).unwrap();
-        assert_eq!(groups.redrive(id(), begin(9)), Err(GroupError::NotFound));
-        assert!(replayed(&groups.next.records).is_empty());
-        let mut groups = coordinator();
-        groups.drop_topics([DEAD].into());
-        assert!(replayed(&groups.next.records).is_empty());
-    }
-
-    #[test]
-    fn deleting_the_queues_topic_keeps_the_marks_and_drops_the_intent() {
-        let mut groups = coordinator();
-        groups.drop_topics([QUEUE].into());
-        let ledger = &replayed(&groups.next.records)[&id()];
-        assert_eq!(
-            (ledger.marks_of(3).spans(), ledger.intent()),
-            (&[(5, 6, 1)][..], None)
-        );
-    }
-
-    #[test]
-    fn exported_marks_are_imported_once_and_commit_no_offset() {
-        let name_of = |_| Some("jobs.dead".to_owned());
-        let saved = coordinator().export(0, name_of);
-        let mut restored = Groups::new();
-        for progress in saved.iter().chain(&saved) {
-            assert_eq!(restored.import(0, DEAD, progress), Ok(Ok(())));
-        }
-        assert_eq!(
-            (restored.export(0, name_of), restored.next.records.len()),
-            (saved, 2)
-        );
-    }
-
-    #[test]
-    fn an_entry_with_both_ranges_and_failures_is_imported_whole() {
-        let name_of = |_| Some("jobs.dead".to_owned());
-        let saved = coordinator().export(0, name_of);
-        let [mut both, failures] = saved.clone().try_into().unwrap();
-        both.redriven.as_mut().unwrap().failures = failures.redriven.unwrap().failures;
-        assert!(both.check().is_err());
-        both.part = 1;
-
-        let mut restored = Groups::new();
-        assert_eq!(restored.import(0, DEAD, &both), Ok(Ok(())));
-        assert_eq!(restored.export(0, name_of), saved);
-        assert_eq!(replayed(&restored.next.records), restored.redrives.0);
-    }
-
-    #[test]
-    fn requests_and_replies_pass_between_brokers() {
-        let request = GroupRequest::Redrive {
-            ledger: id(),
-            operation: begin(9),
-        };
-        assert_eq!(
-            serde_json::from_str::<GroupRequest>(&serde_json::to_string(&request).unwrap())
-                .unwrap(),
-            request
-        );
-        let discard = Operation::Discard(vec![(3, 7), (3, 9)]);
-        for operation in [Operation::Read(vec![]), begin(9), discard] {
-            let outcome = coordinator().redrive(id(), operation).unwrap();
-            assert_ne!(outcome, RedriveReply::Unneeded);
-            let reply = GroupReply::Redrive { outcome };
-            assert_eq!(
-                serde_json::from_str::<GroupReply>(&serde_json::to_string(&reply).unwrap())
-                    .unwrap(),
-                reply
-            );
-        }
-    }
-}
+mod tests;

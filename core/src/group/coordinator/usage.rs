@@ -42,6 +42,7 @@ impl Groups {
             | GroupRequest::Delete { .. }
             | GroupRequest::Reset { .. }
             | GroupRequest::Redrive { .. }
+            | GroupRequest::Holds { .. }
             | GroupRequest::Purged { .. }
             | GroupRequest::Mirror { .. }
             | GroupRequest::Settle { .. }

@@ -6,6 +6,7 @@ mod lost_end;
 mod metadata;
 mod pacer;
 mod purged;
+mod redriven;
 mod saved;
 mod selection;
 mod shares;
@@ -289,7 +290,8 @@ impl Work {
     /// Applies the result of a peek, which is a read of offsets and key hashes from a partition.
     /// `found` is `None` if the read failed.
     pub(super) fn peeked(&mut self, peek: &Peek, found: Option<&Found>) {
-        let id = QueueId::new(&peek.group, peek.place.topic);
+        let place = peek.queue();
+        let id = QueueId::new(&peek.group, place.topic);
         let is_dead_letter_topic = !peek.dead_letters_of.is_empty()
             || self.entry(id.topic).is_some_and(|entry| {
                 entry.name.as_str().ends_with(DEAD_LETTERS) || entry.config.sqs.is_some()
@@ -297,7 +299,7 @@ impl Work {
         let Some(topic) = self.topics.get_mut(&id) else {
             return;
         };
-        let Some(queue) = topic.queues.get_mut(&peek.place.partition) else {
+        let Some(queue) = topic.queues.get_mut(&place.partition) else {
             return;
         };
 
@@ -307,17 +309,17 @@ impl Work {
             (Purpose::Probe, Some(found)) => queue.probed(peek.from, found),
             (Purpose::Gap, Some(found)) => queue.gap_probed(peek.from, found),
             (Purpose::Probe | Purpose::Gap, None) => return,
-            (Purpose::Check(check), _) => return topic.checked(peek.place.partition, check, found),
+            (Purpose::Check(check), _) => return topic.checked(place.partition, check, found),
             // Ignore the result if it belongs to an earlier scan of the topic.
             (Purpose::Scan(scan), _) if scan != topic.scan => return,
             (Purpose::Scan(_), Some(found)) => {
                 queue.note_scan(peek.from, found, is_dead_letter_topic);
                 queue.found(peek.from, found, with_keys);
-                topic.scanned(peek.place.partition, found);
+                topic.scanned(place.partition, found);
             }
             (Purpose::Scan(_), None) => queue.not_found(),
         }
-        self.changed.insert((id, peek.place.partition));
+        self.changed.insert((id, place.partition));
     }
 
     pub(super) fn dead_letter_written(
@@ -351,7 +353,7 @@ impl Work {
                 next.records
                     .push(queue_record(&id, partition, changes, logs_extended_state));
             });
-            if next.records.len() == before {
+            if next.records.len() == before || queue.letter_topic().is_some() {
                 continue;
             }
 
@@ -582,13 +584,10 @@ impl Work {
             settings: topic.settings.clone(),
             waiting_workers: u64::try_from(topic.takers.len() + self.selecting_workers(group, id))
                 .unwrap_or(u64::MAX),
-            partitions: topic
-                .queues
-                .iter()
-                .map(|(partition, queue)| queue.counts(*partition))
-                .collect(),
+            partitions: topic.counts(self.partition_count(id)),
             blocked: topic.blocked(self.is_out_of_memory(group)),
             dead_letters: None,
+            letter_topic: topic.letter_topic(),
         };
         self.of_group(group).map(describe).collect()
     }
@@ -634,7 +633,8 @@ impl Work {
     }
 
     /// Replays a logged change to a partition's queue, and returns the queue's committed offset. If
-    /// `changes` is `None`, deletes the queue and returns `None`.
+    /// `changes` is `None`, deletes the queue and returns `None`. A redriven partition has no
+    /// committed offset.
     pub(super) fn replay(
         &mut self,
         id: QueueId,
@@ -655,7 +655,7 @@ impl Work {
             topic.pacer.replay_delivery(age_ms);
         }
         self.deliveries = self.deliveries.max(queue.last_delivery());
-        Some(queue.committed())
+        queue.letter_topic().is_none().then(|| queue.committed())
     }
 
     /// Starts the timers of all queues. Called after a new coordinator has replayed its log.

@@ -7,6 +7,7 @@
 //! and without that log it restores everything.
 
 use super::dense::DenseMap;
+use super::redriven::Letters;
 use super::{Open, Queue, State};
 use crate::Mono;
 use crate::backup::QUEUE_RANGES_MAX;
@@ -90,6 +91,13 @@ pub(in crate::group) struct Changes {
     /// Ranges to add to those that the history has as passed over: first offset and exclusive end.
     #[serde(rename = "p", skip_serializing_if = "Vec::is_empty")]
     passed_over: Vec<(Offset, Offset)>,
+    /// Set in every record of a redriven partition. This field and `reopened` require
+    /// `Feature::Release0_6`.
+    #[serde(rename = "v", skip_serializing_if = "Option::is_none")]
+    letters: Option<Letters>,
+    /// Ranges that become unfinished before `done` applies: first offset and exclusive end.
+    #[serde(rename = "u", skip_serializing_if = "Vec::is_empty")]
+    reopened: Vec<(Offset, Offset)>,
 }
 
 impl Changes {
@@ -194,11 +202,12 @@ impl Queue {
     /// Writes the log records that store this queue's changes since the previous call. If the queue
     /// has no log record yet, they store its full state.
     pub(in crate::group) fn write_changes(&mut self, now: Mono, write: impl FnMut(Changes)) {
-        if self.changed.is_empty() && self.finished.is_empty() {
+        if !self.has_changes() {
             return;
         }
         let changed = std::mem::take(&mut self.changed);
         let finished = std::mem::take(&mut self.finished);
+        let reopened = std::mem::take(&mut self.reopened);
         let new_errors = std::mem::take(&mut self.new_errors);
         let history = self.history.as_mut();
         let passed_over = history.map_or_else(Vec::new, |it| std::mem::take(&mut it.unlogged));
@@ -207,6 +216,7 @@ impl Queue {
             let first = Changes {
                 skipped: self.skipped(),
                 passed_over,
+                reopened,
                 ..self.empty_record()
             };
             let jobs = changed.iter().filter_map(|offset| {
@@ -286,6 +296,7 @@ impl Queue {
     fn empty_record(&self) -> Changes {
         Changes {
             history: self.history.as_ref().map(|it| (it.start, it.replay_end)),
+            letters: self.letters,
             ..Changes::default()
         }
     }
@@ -341,6 +352,10 @@ impl Queue {
         self.logged = true;
         self.deliveries = self.deliveries.max(changes.deliveries.unwrap_or_default());
 
+        self.letters = changes.letters;
+        for (from, end) in changes.reopened {
+            self.reopen(from, end);
+        }
         for (from, count) in changes.done {
             let end = from.saturating_add(count);
             self.finish_quietly(from, end);

@@ -73,7 +73,7 @@ impl Queue {
         found: &Found,
         is_dead_letter_topic: bool,
     ) {
-        if from != self.seen {
+        if from != self.seen || self.letters.is_some() {
             return;
         }
 

@@ -30,13 +30,15 @@ impl Queue {
             self.available() < WORK_AHEAD_MIN || !self.has_new()
         };
         let wanted = (lacks_jobs && !self.is_full()) || self.has_unknown_keys();
-        (wanted && !self.is_peeking && !self.holds_back_too_many()).then_some(self.seen)
+        let is_possible = !self.is_peeking && !self.holds_back_too_many() && !self.is_exhausted();
+        (wanted && is_possible).then_some(self.seen)
     }
 
-    /// Returns where the next peek can end, because many finished records follow.
+    /// Returns where the next peek can end, because many finished records or no jobs follow.
     pub(in crate::group) fn peek_end(&self) -> Option<Offset> {
         let mut ahead = self.done.range(self.seen + 1..).take(WORK_PEEK_RECORDS);
-        ahead.find_map(|(from, end)| (end - from >= SKIPPED_MIN).then_some(*from))
+        let skipped = ahead.find_map(|(from, end)| (end - from >= SKIPPED_MIN).then_some(*from));
+        skipped.or(self.redriven_end())
     }
 
     /// Returns whether the queue has reached a size beyond which it needs [`Queue::may_grow`].
@@ -82,7 +84,7 @@ impl Queue {
     /// scan.
     pub(in crate::group) fn horizon_ms(&self, grown: bool, crowded: bool) -> Option<u64> {
         let stalled = self.unreachable || self.is_large() || (crowded && self.has_more());
-        if self.caught_up || (stalled && !grown) {
+        if self.caught_up || self.is_exhausted() || (stalled && !grown) {
             return Some(u64::MAX);
         }
         self.seen_ms.filter(|_| !self.has_unknown_keys())

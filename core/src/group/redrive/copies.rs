@@ -1,37 +1,19 @@
-//! Adds the mark to redriven copies, and replaces it for backups. See
-//! [`crate::group::work::dead_letters`].
+//! Keeps the marks on redriven copies valid in backups. Releases before 0.6.0 published such copies.
+//! See [`crate::group::work::dead_letters`].
 
-use crate::group::work::dead_letters::{COPY_HEADER, backup_mark, copy_mark, has_valid_mark};
+use crate::group::work::dead_letters::{COPY_HEADER, backup_mark, has_valid_mark};
 use crate::ids::{LeaderEpoch, Offset};
 use crate::record::{Batch, BatchBuilder, BatchError, KafkaForm, Producer, Record};
 use std::collections::BTreeMap;
 
-/// An upper bound for the size of the header with the mark, in bytes.
-pub(super) const MARK_BYTES: usize = 48;
-
-/// Returns a batch of `producer` with copies of the records, each with that producer's mark.
-/// Either all records have a Kafka form, or none.
-pub(super) fn batch_of<'a>(
-    records: impl Iterator<Item = (Record<'a>, Option<&'a KafkaForm>)>,
-    producer: Producer,
-) -> Result<Batch, BatchError> {
-    let mark = copy_mark(producer);
-    marked_batch(records, Some(producer), |_| mark.clone())
-}
-
 fn marked_batch<'a>(
     records: impl Iterator<Item = (Record<'a>, Option<&'a KafkaForm>)>,
-    producer: Option<Producer>,
-    mark_at: impl Fn(Offset) -> String,
+    partition: u32,
 ) -> Result<Batch, BatchError> {
     let mut builder = BatchBuilder::new();
-    if let Some(producer) = producer {
-        builder.producer(producer);
-    }
-
     let mut forms = Vec::new();
     for (record, form) in records {
-        let mark = [(COPY_HEADER, Some(mark_at(record.offset)))];
+        let mark = [(COPY_HEADER, Some(backup_mark(partition, record.offset)))];
         builder.append(&record.copy(None, &mark)?);
         if let Some(mut form) = form.cloned() {
             form.header_order.retain(|name| name != COPY_HEADER);
@@ -73,7 +55,7 @@ pub fn with_backup_marks(stored: &Batch, partition: u32) -> Result<Vec<Batch>, B
     let mut batches = Vec::new();
     for run in &runs {
         let records = run.records().map(|it| (it, forms.get(&it.offset)));
-        let batch = marked_batch(records, None, |offset| backup_mark(partition, offset))?.placed(
+        let batch = marked_batch(records, partition)?.placed(
             run.base_offset(),
             stored.leader_epoch(),
             stored.base_timestamp_ms(),
@@ -88,6 +70,7 @@ pub fn with_backup_marks(stored: &Batch, partition: u32) -> Result<Vec<Batch>, B
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::group::work::dead_letters::copy_mark;
     use crate::record::{Compression, ValueKind};
 
     const PRODUCER: Producer = Producer {
@@ -105,7 +88,17 @@ mod tests {
             kind: ValueKind::Json,
             value: b"1",
         };
-        let batch = batch_of([(record, form); 20].into_iter(), PRODUCER).unwrap();
+        let mark = [(COPY_HEADER, Some(copy_mark(PRODUCER)))];
+        let mut builder = BatchBuilder::new();
+        builder.producer(PRODUCER);
+        for _ in 0..20 {
+            builder.append(&record.copy(None, &mark).unwrap());
+        }
+
+        let mut batch = builder.build(0, LeaderEpoch::default(), 0).unwrap();
+        if let Some(form) = form {
+            batch = batch.in_kafka_form(&[form; 20]).unwrap();
+        }
         batch.placed(40, LeaderEpoch(2), 1_000)
     }
 
@@ -126,7 +119,6 @@ mod tests {
                 assert_eq!(valid(5, record.offset), Some(true));
                 assert_eq!(valid(5, record.offset + 1), Some(false));
                 assert_eq!(valid(6, record.offset), Some(false));
-                assert!(record.headers.len() <= br#"{"kind":"mail"}"#.len() + MARK_BYTES);
             }
             assert_eq!(with_backup_marks(&exported[0], 5).unwrap(), exported);
 

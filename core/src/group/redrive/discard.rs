@@ -50,8 +50,8 @@ pub struct Discards {
     pub discarded: u64,
     pub already_discarded: u64,
     pub already_redriven: u64,
-    /// The dead letters of the open intent. Their copies may be published already.
-    pub in_progress: Vec<(u32, Offset)>,
+    /// Always empty. Brokers before 0.6.0 require the field.
+    in_progress: Vec<(u32, Offset)>,
 }
 
 impl Ledger {
@@ -68,8 +68,6 @@ impl Ledger {
                 counts.already_redriven += 1;
             } else if has(&self.discarded) {
                 counts.already_discarded += 1;
-            } else if self.is_being_redriven(partition, offset) {
-                counts.in_progress.push((partition, offset));
             } else {
                 counts.discarded += 1;
                 let ranges = added.entry(partition).or_default();
@@ -84,13 +82,6 @@ impl Ledger {
             Ok(change) => (RedriveReply::Discarded(counts), change),
             Err(TooManyRanges) => (RedriveReply::TooManyRanges, None),
         }
-    }
-
-    fn is_being_redriven(&self, partition: u32, offset: Offset) -> bool {
-        let intent = self.intent.iter().filter(|it| it.partition == partition);
-        intent
-            .flat_map(|intent| &intent.spans)
-            .any(|(start, end, _)| (*start..*end).contains(&offset))
     }
 
     /// Returns the change that adds ranges of discarded dead letters, or `None` if the ledger has

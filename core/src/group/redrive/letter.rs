@@ -1,22 +1,21 @@
-//! Recognizing a queue's dead letters among the records of a topic, and copying them.
+//! Recognizing a queue's dead letters among the records of a topic, and delivering them as jobs.
 
 use super::Candidate;
-use super::copies::{MARK_BYTES, batch_of};
 use crate::control::image::TopicEntry;
 use crate::group::work::dead_letters::{
     ATTEMPTS_HEADER, COMPACTED_HEADER, COPY_HEADER, DESTINATION_HEADER, GROUP_HEADER, ID_HEADER,
     OFFSET_HEADER, PARTITION_HEADER, PUBLISHED_HEADER, REASON_HEADER, TOPIC_HEADER,
-    TOPIC_ID_HEADER, partition_of_copy,
+    TOPIC_ID_HEADER,
 };
 use crate::group::work::hash_of_key;
 use crate::ids::{GroupId, LeaderEpoch, Offset, TopicName};
 use crate::limits::{KEY_AND_HEADERS_BYTES_MAX, WORK_REASON_BYTES_MAX};
 use crate::record::{
-    Batch, BatchBuilder, BatchError, KafkaForm, Producer, Record, ValueKind, check_record_size,
+    Batch, BatchBuilder, BatchError, KafkaForm, Record, ValueKind, check_record_size,
 };
 use serde_json::{Map, Value};
 
-/// The headers that a broker adds to a dead letter or its copy. They do not count toward a topic's
+/// The headers that a broker adds to a dead letter or its job. They do not count toward a topic's
 /// record size limit.
 pub const ADDED_HEADERS: [&str; 11] = [
     GROUP_HEADER,
@@ -41,13 +40,9 @@ pub struct Letter {
     pub reason: String,
     /// The number of times that the job was attempted before it was dead-lettered.
     pub attempts: u32,
-    /// The Kafka-specific attributes, if a Kafka client wrote the record. The code that reads the
-    /// stored batch sets this field.
-    pub form: Option<KafkaForm>,
     /// A batch that holds a copy of only this record. The record is copied so that the larger
     /// buffer from which it was read can be freed.
     batch: Batch,
-    source_partition: u32,
     job: u64,
     is_notice: bool,
 }
@@ -89,11 +84,9 @@ impl Letter {
             attempts: text(ATTEMPTS_HEADER)
                 .and_then(|attempts| attempts.parse().ok())
                 .unwrap_or_default(),
-            form: None,
             batch: batch
                 .build(record.offset, LeaderEpoch::default(), record.timestamp_ms)
                 .ok()?,
-            source_partition,
             job: hash_of_key(
                 format!("{source_partition}/{source_offset}/{published}/{id}").as_bytes(),
             ),
@@ -119,7 +112,7 @@ impl Letter {
             .expect("the batch was built from one record")
     }
 
-    /// Returns this dead letter's entry for a redrive plan that copies it to `topic`.
+    /// Returns this dead letter's entry for a plan that redrives it to a queue of `topic`.
     ///
     /// # Errors
     /// Returns a message for the client if the dead letter cannot be redriven.
@@ -136,31 +129,15 @@ impl Letter {
                 topic.name
             )
         };
-        let stored = match &self.form {
-            Some(form) => self
-                .batch
-                .in_kafka_form(&[form])
-                .map_err(|_| too_large())?
-                .bytes()
-                .len(),
-            None => self.bytes(),
-        };
         let most = topic.config.record_bytes_max();
         if self.bytes() > most.min(KEY_AND_HEADERS_BYTES_MAX) {
             let (bytes, beside) = self.published_size().map_err(|_| too_large())?;
             check_record_size(&topic.name, most, bytes, beside)?;
         }
-        if stored + MARK_BYTES > topic.config.batch_bytes_max() {
-            return Err(too_large());
-        }
 
-        let partitions = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
         Ok(Candidate {
             offset: self.offset(),
             job: self.job,
-            target: partition_of_copy(topic, self.source_partition, self.record().key, partitions),
-            is_kafka: self.form.is_some(),
-            bytes: stored.max(self.bytes()) + MARK_BYTES,
         })
     }
 
@@ -189,14 +166,21 @@ impl Letter {
             beside,
         ))
     }
+}
 
-    /// Returns a batch with marked copies of the dead letters. The caller must not mix records from
-    /// Kafka clients with records from other clients.
-    ///
-    /// # Errors
-    /// Fails if `letters` is empty, or if the copies do not fit in one batch.
-    pub fn copies(letters: &[&Self], producer: Producer) -> Result<Batch, BatchError> {
-        let records = letters.iter().map(|it| (it.record(), it.form.as_ref()));
-        batch_of(records, producer)
-    }
+/// Returns a dead letter as its queue delivers it after a redrive, in a batch that starts at
+/// `offset`. Pass `form` for a Kafka consumer.
+///
+/// The job gets a mark that is never valid. Without one, other queues would skip a record that a
+/// worker publishes with the job's headers (W4).
+///
+/// # Errors
+/// Fails if the record does not fit into a batch.
+pub fn as_job(
+    letter: &Record<'_>,
+    form: Option<&KafkaForm>,
+    offset: Offset,
+) -> Result<Batch, BatchError> {
+    let job = letter.copy(form, &[(COPY_HEADER, Some("redriven".to_owned()))])?;
+    Ok(job.placed(offset, LeaderEpoch::default(), letter.timestamp_ms))
 }

@@ -6,21 +6,12 @@ use crate::record::{Record, ValueKind};
 use proptest::prelude::*;
 
 fn candidate(offset: Offset, job: u64) -> Candidate {
-    Candidate {
-        offset,
-        job,
-        target: u32::from(job % 2 == 1),
-        is_kafka: job % 3 == 1,
-        bytes: 100,
-    }
+    Candidate { offset, job }
 }
 
-fn plan(id: u128, ranges: Vec<(Offset, Offset)>, candidates: Vec<Candidate>) -> Operation {
-    let id = Uuid::from_u128(id);
-    let topic = TopicId(Uuid::nil());
-    Operation::Begin(Plan {
-        id,
-        topic,
+fn plan(ranges: Vec<(Offset, Offset)>, candidates: Vec<Candidate>) -> Operation {
+    Operation::Return(Plan {
+        topic: TopicId(uuid::Uuid::nil()),
         partition: 0,
         ranges,
         candidates,
@@ -33,75 +24,32 @@ fn run(ledger: &mut Ledger, operation: Operation) -> RedriveReply {
     outcome
 }
 
-fn open(ledger: &mut Ledger, operation: Operation) -> Intent {
+fn returned(ledger: &mut Ledger, operation: Operation) -> Vec<Offset> {
     match run(ledger, operation) {
-        RedriveReply::Open(intent) => intent,
-        other => panic!("no intent: {other:?}"),
-    }
-}
-
-/// A simulated topic with producer fencing. A partition accepts a batch only if the batch's epoch
-/// is higher than the last epoch that the partition has seen from that producer.
-#[derive(Default)]
-struct Topic {
-    epochs: BTreeMap<(Uuid, u32), u16>,
-    copies: Vec<(u32, Offset)>,
-}
-
-impl Topic {
-    fn append(&mut self, producer: Uuid, batch: &PlannedBatch) {
-        let last = self.epochs.entry((producer, batch.target)).or_default();
-        if batch.epoch > *last {
-            *last = batch.epoch;
-            self.copies
-                .extend(batch.offsets.iter().map(|offset| (batch.target, *offset)));
-        }
+        RedriveReply::Returned(offsets) => offsets,
+        other => panic!("refused: {other:?}"),
     }
 }
 
 proptest! {
-    /// Several brokers run redrives concurrently. A broker can fail at any point. It can also keep
-    /// publishing dead letters that another broker has already redriven. Every job must still be
-    /// copied exactly once.
     #[test]
-    fn every_job_is_copied_once_however_brokers_interleave_and_fail(
+    fn every_job_is_returned_once_however_plans_overlap(
         jobs in prop::collection::vec(prop::option::weighted(0.8, 0_u64..25), 1..40),
-        turns in prop::collection::vec((0_usize..3, 0_u64..40, 1_u64..12, prop::bool::weighted(0.1)), 0..200),
-        last_epoch in prop_oneof![Just(0), Just(u16::MAX - 5)],
+        plans in prop::collection::vec((0_u64..40, 1_u64..12), 0..50),
     ) {
         let letters: Vec<Candidate> =
             (0..).zip(&jobs).filter_map(|(offset, job)| Some(candidate(offset, (*job)?))).collect();
-        let within = |id, start, end| {
+        let mut ledger = Ledger::default();
+        let mut found = Vec::new();
+        for (start, length) in plans.into_iter().chain([(0, 60)]) {
+            let end = start + length;
             let candidates = letters.iter().copied().filter(|one| (start..end).contains(&one.offset));
-            plan(id, vec![(start, end)], candidates.collect())
-        };
-        let mut ledger = Ledger { producer: Some((Uuid::max(), last_epoch)), ..Ledger::default() };
-        let mut topic = Topic::default();
-        let mut brokers = [const { None::<(Intent, usize)> }; 3];
-        for (id, (broker, start, length, fails)) in (1..).zip(turns) {
-            brokers[broker] = match brokers[broker].take().filter(|_| !fails) {
-                None => match run(&mut ledger, within(id, start, start + length)) {
-                    RedriveReply::Open(intent) => Some((intent, 0)),
-                    _ => None,
-                },
-                Some((intent, done)) if done < intent.batches.len() => {
-                    topic.append(intent.producer, &intent.batches[done]);
-                    Some((intent, done + 1))
-                }
-                Some((intent, _)) => {
-                    run(&mut ledger, Operation::Finish(intent.id));
-                    None
-                }
-            };
+            let offsets = returned(&mut ledger, plan(vec![(start, end)], candidates.collect()));
+            found.extend(offsets.into_iter().map(|offset| jobs[usize::try_from(offset).unwrap()].unwrap()));
         }
-        while let RedriveReply::Open(intent) = run(&mut ledger, within(1_000, 0, 60)) {
-            intent.batches.iter().for_each(|batch| topic.append(intent.producer, batch));
-            prop_assert_eq!(run(&mut ledger, Operation::Finish(intent.id)), RedriveReply::Finished);
-        }
-        let mut copied: Vec<u64> =
-            topic.copies.iter().map(|(_, offset)| jobs[usize::try_from(*offset).unwrap()].unwrap()).collect();
-        copied.sort_unstable();
-        prop_assert_eq!(copied, Vec::from_iter(jobs.iter().flatten().copied().collect::<BTreeSet<u64>>()));
+
+        found.sort_unstable();
+        prop_assert_eq!(found, Vec::from_iter(jobs.iter().flatten().copied().collect::<BTreeSet<u64>>()));
         prop_assert_eq!(ledger.marks[&0].spans(), [(0, 60, letters.len() as u64)]);
     }
 
@@ -126,36 +74,28 @@ proptest! {
 }
 
 #[test]
-fn a_batch_has_one_target_one_form_and_a_bounded_size() {
-    let one = |offset, target, is_kafka, bytes| Candidate {
-        offset,
-        job: offset,
-        target,
-        is_kafka,
-        bytes,
-    };
-    let all = [
-        one(0, 0, false, 1),
-        one(1, 1, false, 1),
-        one(2, 0, false, 1),
-        one(3, 0, true, 1),
-        one(4, 0, false, 1),
-        one(5, 1, false, REDRIVE_BATCH_BYTES),
-    ];
-    let packed: Vec<_> = batches(&all, 7)
-        .into_iter()
-        .map(|it| (it.epoch, it.target, it.offsets))
-        .collect();
-    assert_eq!(
-        packed,
-        [
-            (8, 0, vec![0, 2]),
-            (9, 1, vec![1]),
-            (10, 0, vec![3]),
-            (11, 0, vec![4]),
-            (12, 1, vec![5])
-        ]
-    );
+fn a_step_of_release_0_5_counts_once_it_is_finished() {
+    let id = uuid::Uuid::nil();
+    let intent = serde_json::json!({
+        "id": id, "topic": id, "partition": 0, "producer": id,
+        "batches": [{"target": 0, "epoch": 1, "offsets": [4]}], "spans": [[4, 5, 1]], "jobs": [9],
+    });
+    let snapshot =
+        serde_json::json!({"marks": {}, "recent": [], "producer": [id, 1], "intent": intent});
+
+    for logged in [
+        serde_json::json!({"begin": intent}),
+        serde_json::json!({"whole": snapshot}),
+    ] {
+        let mut open = Ledger::default();
+        open.apply(serde_json::from_value(logged).unwrap());
+        let mut finished = open.clone();
+        finished.apply(serde_json::from_str(r#""finish""#).unwrap());
+
+        let again = || plan(vec![(4, 5)], vec![candidate(4, 9)]);
+        assert_eq!(returned(&mut open, again()), [4]);
+        assert!(returned(&mut finished, again()).is_empty());
+    }
 }
 
 #[test]
@@ -170,39 +110,32 @@ fn a_full_ledger_fits_one_record_and_shrinks_by_merging_or_trimming() {
             .map(|offset| candidate(offset, u64::MAX - offset))
             .collect();
         plan(
-            number.into(),
             offsets.map(|offset| (offset, offset + 1)).collect(),
             candidates,
         )
     };
     let steps = (REDRIVE_RANGES_MAX / REDRIVE_STEP_LETTERS) as u64;
     for number in 0..steps {
-        let intent = open(&mut ledger, step(number));
+        returned(&mut ledger, step(number));
         assert!(
             serde_json::to_vec(&Change::Whole(ledger.clone()))
                 .unwrap()
                 .len()
                 < RECORD_BYTES_MAX
         );
-        run(&mut ledger, Operation::Finish(intent.id));
     }
     assert_eq!(run(&mut ledger, step(steps)), RedriveReply::TooManyRanges);
-    assert_eq!(
-        run(&mut ledger, plan(99, vec![(base, base + 20)], vec![])),
-        RedriveReply::Unneeded
-    );
+    assert!(returned(&mut ledger, plan(vec![(base, base + 20)], vec![])).is_empty());
     assert_eq!(ledger.marks[&0].spans()[0], (base, base + 21, 11));
     run(&mut ledger, Operation::Read(vec![base + 5_000]));
-    let intent = open(&mut ledger, step(steps));
-    run(&mut ledger, Operation::Finish(intent.id));
+    returned(&mut ledger, step(steps));
     assert_eq!(ledger.recent.len(), REDRIVE_JOBS_REMEMBERED);
 }
 
 #[test]
 fn imported_failures_are_recognized_and_never_displace_the_ledgers_own() {
     let mut ledger = Ledger::default();
-    let intent = open(&mut ledger, plan(1, vec![(0, 1)], vec![candidate(0, 0)]));
-    run(&mut ledger, Operation::Finish(intent.id));
+    returned(&mut ledger, plan(vec![(0, 1)], vec![candidate(0, 0)]));
 
     let count = REDRIVE_JOBS_REMEMBERED as u64;
     let saved = FailureHashes::from_iter(1..=count);
@@ -211,8 +144,7 @@ fn imported_failures_are_recognized_and_never_displace_the_ledgers_own() {
     assert_eq!(ledger.import_failures(&saved), None);
 
     let letters = vec![candidate(1, 0), candidate(2, 1), candidate(3, 2)];
-    let intent = open(&mut ledger, plan(2, vec![(1, 4)], letters));
-    assert_eq!(intent.jobs, [1]);
+    assert_eq!(returned(&mut ledger, plan(vec![(1, 4)], letters)), [2]);
 }
 
 #[test]
@@ -246,9 +178,8 @@ fn only_records_that_name_the_queue_and_a_place_in_it_are_its_dead_letters() {
 
 #[test]
 fn a_discarded_dead_letter_is_left_out_until_it_is_reinstated() {
-    let all = |id| {
+    let all = || {
         plan(
-            id,
             vec![(0, 3)],
             (0..3).map(|at| candidate(at, 6 * at)).collect(),
         )
@@ -256,20 +187,21 @@ fn a_discarded_dead_letter_is_left_out_until_it_is_reinstated() {
     let mut ledger = Ledger::default();
     run(&mut ledger, Operation::Discard(vec![(0, 1)]));
 
-    let intent = open(&mut ledger, all(1));
-    assert_eq!(intent.batches[0].offsets, [0, 2]);
-    let counts = Discards {
-        already_discarded: 1,
-        in_progress: vec![(0, 2)],
-        ..Discards::default()
-    };
+    assert_eq!(returned(&mut ledger, all()), [0, 2]);
     let late = Operation::Discard(vec![(0, 1), (0, 2)]);
-    assert_eq!(run(&mut ledger, late), RedriveReply::Discarded(counts));
-    run(&mut ledger, Operation::Finish(intent.id));
-    assert_eq!(run(&mut ledger, all(2)), RedriveReply::Unneeded);
+    let RedriveReply::Discarded(counts) = run(&mut ledger, late) else {
+        panic!("refused");
+    };
+    let counts = [
+        counts.discarded,
+        counts.already_discarded,
+        counts.already_redriven,
+    ];
+    assert_eq!(counts, [0, 1, 1]);
+    assert!(returned(&mut ledger, all()).is_empty());
 
     run(&mut ledger, Operation::Reinstate(0, vec![1]));
-    assert_eq!(open(&mut ledger, all(3)).batches[0].offsets, [1]);
+    assert_eq!(returned(&mut ledger, all()), [1]);
 }
 
 #[test]

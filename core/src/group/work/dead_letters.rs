@@ -3,12 +3,12 @@
 //! Workers often copy a record's headers to the records that they publish, so dead-letter headers
 //! also appear in unrelated topics. Brokers therefore honor these headers in only two topics:
 //!
-//! - The topic in which the job failed, which the headers name. A redrive publishes the dead letter
-//!   to that topic again.
+//! - The topic in which the job failed, which the headers name. Releases before 0.6.0 redrove a dead
+//!   letter by publishing a *copy* there, which other groups' queues skip.
 //! - That topic's dead-letter topic.
 //!
 //! A worker can also publish a follow-up job to the first of these, with the headers of a redriven
-//! copy. Each copy therefore has a *mark*, which is derived from the producer of the copy's batch.
+//! job. Each copy therefore has a *mark*, which is derived from the producer of the copy's batch.
 //! No client publishes as that producer, so the mark is invalid in any other record (W4). A backup
 //! omits producers, so it replaces the mark by one that is derived from the copy's partition and
 //! offset, which a restore keeps.
@@ -29,7 +29,7 @@ pub const TOPIC_HEADER: &str = "dead-letter-topic";
 /// The header with the id of the topic in which the job failed. A recreated or restored topic has
 /// another id, and its offsets may hold other records.
 pub const TOPIC_ID_HEADER: &str = "dead-letter-topic-id";
-/// The header with the mark of a redriven copy. Dead letters do not have it.
+/// The header with the mark of a redriven job or copy. Dead letters do not have it.
 pub const COPY_HEADER: &str = "dead-letter-copy";
 /// The header that names the dead-letter topic. It is omitted if the dead-letter topic is the
 /// default, `<topic>.dead`.
@@ -66,8 +66,7 @@ pub fn is_dead_letter_in(headers: &Map<String, Value>, topic: &TopicName) -> boo
         || text(headers, DESTINATION_HEADER) == Some(topic.as_str())
 }
 
-/// Returns the mark of the copies in a batch of this producer. It is a hash, because a client that
-/// learned the producer's id could fence the redrive.
+/// Returns the mark of the copies in a batch of this producer.
 pub fn copy_mark(producer: Producer) -> String {
     let input = [
         producer.id.as_bytes().as_slice(),
@@ -122,8 +121,8 @@ pub fn original_offset(
         .ok()
 }
 
-/// Returns which of `partitions` partitions receives the dead letter or the redriven copy of a job
-/// from partition `origin` of `topic`.
+/// Returns which of `partitions` partitions receives the dead letter of a job from partition
+/// `origin` of `topic`.
 ///
 /// That is normally `origin`, wrapped around if there are fewer partitions. But if `topic` has
 /// grown, one key has jobs in several partitions, and their copies must meet in one to stay in

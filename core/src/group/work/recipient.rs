@@ -42,11 +42,14 @@ impl Recipient {
         };
 
         let back = Vec::from_iter(worked.taken.into_iter().map(|(receipt, _)| receipt));
-        let last_partition = back.iter().map(|receipt| receipt.partition).max()?;
+        if back.is_empty() {
+            return None;
+        }
         Some(GroupRequest::Work(WorkRequest {
             group: self.group,
             topic,
-            partitions: last_partition + 1,
+            // The queues of these jobs exist already.
+            partitions: 0,
             verdicts: Verdicts {
                 back,
                 ..Verdicts::default()

@@ -51,6 +51,7 @@ async fn the_count_equals_the_listing_in_a_shared_topic_whatever_settles_a_dead_
     workers.report("done", &workers.take(3).await).await;
     await_pending(&queue, 135).await;
 
+    assert_eq!(queue.drain(1).await, [50]);
     let purge = format!("POST /admin/topics/{}/purge", dead.name);
     queue
         .call(&purge, json!({"partition": 0, "before_offset": 102}))

@@ -68,7 +68,7 @@ async fn a_discarded_dead_letter_is_redriven_only_if_selected_also_after_a_resto
     assert_eq!(redrive(&queue).await, [1, 1, 0]);
     assert_eq!(redrive_one(&queue, 1).await, 1);
     assert_eq!(states(&queue).await, ["redriven"; 3]);
-    assert_eq!(values(&queue.records(0).await), [0, 2, 1]);
+    assert_eq!(queue.drain(3).await, [0, 1, 2]);
 }
 
 /// Returns the exported marks of the queue's dead letters. Each request has the headers of `content`.
@@ -83,8 +83,9 @@ async fn exported_marks(queue: &Queue, content: impl Fn() -> Content) -> Value {
 
             let mut page = response.json();
             let mut entries = page["progress"].as_array().unwrap().iter();
-            let own =
-                entries.find(|it| it["group_id"] == queue.group && it["redriven"].is_object());
+            let own = entries.find(|it| {
+                it["group_id"] == queue.group && it["redriven"].is_object() && it["part"].is_null()
+            });
             if let Some(entry) = own {
                 return Ok(entry["redriven"].clone());
             }
@@ -159,7 +160,7 @@ async fn a_redrive_leaves_out_what_the_groups_workers_finished_but_not_what_they
 
     assert_eq!(redrive(&queue).await, [4, 0, 2]);
     assert_eq!(redrive_one(&queue, 1).await, 1);
-    assert_eq!(values(&queue.records(0).await), [0, 2, 3, 4, 1]);
+    assert_eq!(queue.drain(5).await, [0, 1, 2, 3, 4]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,18 +1,20 @@
-//! Which groups receive a redriven copy, in which order, and when it is not needed.
+//! Which groups receive a redriven job or a copy of release 0.5.0, and in which order.
 
 use super::{CLUSTER, Queue, publish, values};
-use pubsub_core::wire::admin::Partitioner;
+use pubsub_core::group::work::dead_letters::backup_mark;
 use pubsub_tests::cluster::topic::unique;
 use serde_json::{Value, json};
 
-/// Creates a queue whose job 1 has failed and is redriven to offset 1, and returns the copy, which
-/// is acknowledged.
-async fn redriven() -> (Queue, Value) {
+/// Creates a queue whose job 1 has failed and has an acknowledged copy at offset 1, as in a topic that
+/// was restored from a backup of release 0.5.0. Returns the copy too.
+async fn with_copy() -> (Queue, Value) {
     let cluster = CLUSTER.get().await;
     let queue = Queue::create(&cluster, "rf=3").await;
     queue.topic.publish(1, 1).await;
-    queue.fail(1).await;
-    assert_eq!(queue.redrive().await, (1, 0, 0));
+    let letter = queue.fail(1).await.remove(0);
+    let mut copy = json!({"value": 1, "headers": letter.headers});
+    copy["headers"]["dead-letter-copy"] = json!(backup_mark(0, 1));
+    publish(&queue.topic, &[copy]).await;
 
     let mut copies = queue.take(1).await;
     queue.report("done", &copies).await;
@@ -28,8 +30,26 @@ async fn seen_by_others(queue: &Queue, count: usize) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_follow_up_with_the_headers_of_a_redriven_job_reaches_every_group() {
+    let cluster = CLUSTER.get().await;
+    let queue = Queue::create(&cluster, "rf=3").await;
+    queue.topic.publish(1, 1).await;
+    queue.fail(1).await;
+    assert_eq!(queue.redrive().await, (1, 0, 0));
+
+    let job = queue.take(1).await.remove(0);
+    assert_eq!(job["headers"]["dead-letter-reason"], "broken");
+    publish(
+        &queue.topic,
+        &[json!({"value": 2, "headers": job["headers"]})],
+    )
+    .await;
+    assert_eq!(seen_by_others(&queue, 2).await, [1, 2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_follow_up_with_the_headers_of_a_copy_reaches_every_group_also_after_a_restore() {
-    let (queue, copy) = redriven().await;
+    let (queue, copy) = with_copy().await;
     let letter = queue.list(true, 1).await.remove(0);
     let records = [
         json!({"value": 2, "headers": copy["headers"]}),
@@ -54,7 +74,7 @@ async fn a_follow_up_with_the_headers_of_a_copy_reaches_every_group_also_after_a
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reset_replays_a_job_or_its_copy_but_not_both() {
-    let (queue, _) = redriven().await;
+    let (queue, _) = with_copy().await;
     queue.topic.publish(1, 2).await;
 
     for (to, expected) in [(json!("earliest"), [0, 2]), (json!(1), [1, 2])] {
@@ -67,7 +87,7 @@ async fn a_reset_replays_a_job_or_its_copy_but_not_both() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_reset_a_copy_runs_if_its_job_is_purged_unfinished() {
-    let (queue, _) = redriven().await;
+    let (queue, _) = with_copy().await;
     queue.topic.publish(1, 2).await;
     queue.reset(json!("earliest")).await;
     let jobs = queue.take(2).await;
@@ -81,7 +101,7 @@ async fn after_a_reset_a_copy_runs_if_its_job_is_purged_unfinished() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_runs_if_another_record_has_taken_the_offset_of_its_job() {
+async fn a_redriven_job_runs_if_another_record_has_taken_its_offset() {
     let cluster = CLUSTER.get().await;
     let queue = Queue::create(&cluster, "rf=3").await;
     let topic = &queue.topic.name;
@@ -96,11 +116,13 @@ async fn a_copy_runs_if_another_record_has_taken_the_offset_of_its_job() {
     queue.topic.publish(1, 2).await;
 
     assert_eq!(queue.redrive().await, (1, 0, 0));
-    assert_eq!(values(&queue.take(2).await), [2, 1]);
+    let mut delivered = queue.drain(2).await;
+    delivered.sort_unstable();
+    assert_eq!(delivered, [1, 2]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_copies_of_a_key_stay_in_order_after_partitions_are_added() {
+async fn the_redriven_jobs_of_a_key_stay_in_order_after_partitions_are_added() {
     let cluster = CLUSTER.get().await;
     let queue = Queue::create(&cluster, "rf=3&partitions=2").await;
     let keys: Vec<String> = (0..20).map(|index| format!("key-{index}")).collect();
@@ -116,11 +138,10 @@ async fn the_copies_of_a_key_stay_in_order_after_partitions_are_added() {
     fail_each_key(2).await;
     assert_eq!(queue.redrive().await, (40, 0, 0));
 
-    for key in &keys {
-        let partition = Partitioner::Murmur2.partition(key.as_bytes(), 5);
-        let mut copies = queue.records(partition).await;
-        copies.retain(|it| it["key"] == *key && it["headers"]["dead-letter-group"].is_string());
-        assert_eq!(values(&copies), [1, 2], "{key}");
+    for value in [1, 2] {
+        let jobs = queue.take(keys.len()).await;
+        assert_eq!(values(&jobs), vec![value; keys.len()]);
+        queue.report("done", &jobs).await;
     }
 }
 
@@ -135,7 +156,7 @@ async fn a_dead_letter_that_was_written_twice_is_redriven_once_across_restores()
 
     queue.back_up_and_restore().await;
     assert_eq!(queue.redrive().await.0, 1);
-    assert_eq!(values(&queue.records(0).await), [0, 1, 2]);
+    assert_eq!(queue.drain(3).await, [0, 1, 2]);
 
     // Once the earlier dead letters are deleted, no offset shows that their jobs were redriven.
     let purge = format!("POST /admin/topics/{}/purge", dead.name);
@@ -146,7 +167,7 @@ async fn a_dead_letter_that_was_written_twice_is_redriven_once_across_restores()
 
     queue.back_up_and_restore().await;
     assert_eq!(queue.redrive().await.0, 1);
-    assert_eq!(values(&queue.records(0).await), [0, 1, 2, 3]);
+    assert_eq!(queue.drain(1).await, [3]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,18 +1,52 @@
-//! Which records a redrive copies, and that the copies are exact.
+//! Which records a redrive returns, and that the jobs are exact.
 
-use super::{CLUSTER, Queue, WAIT_MAX, publish, values};
+use super::{CLUSTER, Queue, WAIT_MAX, publish};
 use anyhow::ensure;
-use pubsub_client::wire::error::ProblemCode;
 use pubsub_core::limits::RECORD_BYTES_MAX;
 use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::topic::Topic;
 use pubsub_tests::http::Content;
 use pubsub_tests::kafka::Connection;
 use pubsub_tests::kafka::batch::{Record, encode};
+use pubsub_tests::kafka::share::{ACCEPT, ShareFetch};
 use serde_json::{Value, json};
 
+/// Acquires and accepts `count` jobs as a share consumer, and returns them.
+async fn accept(queue: &Queue, kafka: &mut Connection, count: usize) -> Vec<Record> {
+    let describe = format!("GET /admin/topics/{}", queue.topic.name);
+    let topic = queue.call(&describe, Value::Null).await;
+    let id = topic["id"].as_str().unwrap().parse().unwrap();
+
+    let (mut records, mut acks) = (Vec::new(), Vec::new());
+    for epoch in 0..100 {
+        let is_complete = records.len() == count;
+        let request = ShareFetch {
+            group: &queue.group,
+            partition: (id, 0),
+            epoch,
+            records_max: if is_complete { 0 } else { 10 },
+            acks: &acks,
+        };
+        let fetched = request.send(kafka).await.unwrap();
+        assert_eq!(
+            [fetched.code, fetched.fetch_code, fetched.acknowledge_code],
+            [0; 3]
+        );
+        if is_complete {
+            return records;
+        }
+        acks = fetched
+            .records
+            .iter()
+            .map(|(offset, _)| (*offset, ACCEPT))
+            .collect();
+        records.extend(fetched.contents);
+    }
+    panic!("{} of {count} jobs were acquired", records.len());
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn copies_are_exact_in_both_protocols_up_to_the_record_limit() {
+async fn redriven_jobs_are_exact_in_both_protocols_up_to_the_record_limit() {
     let cluster = CLUSTER.get().await;
     // Use two replicas, so that one of the three brokers has no replica of the topic.
     let queue = Queue::create(&cluster, "rf=2").await;
@@ -71,15 +105,19 @@ async fn copies_are_exact_in_both_protocols_up_to_the_record_limit() {
 
     let over_http = queue.records(0).await;
     let over_kafka = kafka.records(name, 0, 0).await.unwrap();
-    assert_eq!((over_http.len(), over_kafka.len()), (2 * count, 2 * count));
-    for (copy, fetched) in over_http.iter().zip(&over_kafka).skip(count) {
+    assert_eq!((over_http.len(), over_kafka.len()), (count, count));
+
+    let jobs = queue.take(count).await;
+    queue.report("back", &jobs).await;
+    let shared = accept(&queue, &mut kafka, count).await;
+    assert_eq!(queue.lag().await, 0);
+    for (copy, mut record) in jobs.iter().zip(shared) {
         let index: usize = copy["headers"]["dead-letter-offset"]
             .as_str()
             .unwrap()
             .parse()
             .unwrap();
         let mut copy = copy.clone();
-        let mut record = fetched.record.clone();
         copy["headers"]
             .as_object_mut()
             .unwrap()
@@ -145,7 +183,7 @@ async fn a_shared_dead_letter_topic_gives_each_queue_its_own_and_reports_what_ca
     let route = format!("POST /groups/{}/redrive", queue.group);
     let result = queue.call(&route, json!({"topic": name})).await;
     assert_eq!(
-        (&result["redriven"], values(&queue.records(0).await)),
+        (&result["redriven"], queue.drain(2).await),
         (&json!(2), vec![1, 6])
     );
     let skipped = result["skipped"].as_array().unwrap();
@@ -168,8 +206,9 @@ async fn a_shared_dead_letter_topic_gives_each_queue_its_own_and_reports_what_ca
         (&json!(1), &json!(2)),
         "{result}"
     );
+    queue.report("done", &queue.take(1).await).await;
     assert_eq!(
-        (second.redrive().await, values(&second.records(0).await)),
+        (second.redrive().await, second.drain(1).await),
         ((1, 0, 0), vec![5])
     );
 
@@ -195,7 +234,7 @@ async fn a_shared_dead_letter_topic_gives_each_queue_its_own_and_reports_what_ca
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_dead_letters_of_a_compacted_topic_are_listed_but_not_redriven() {
+async fn a_redrive_to_a_compacted_topic_leaves_the_newer_value_of_a_key() {
     let cluster = CLUSTER.get().await;
     let queue = Queue::create(&cluster, "rf=3").await;
     queue
@@ -206,14 +245,11 @@ async fn the_dead_letters_of_a_compacted_topic_are_listed_but_not_redriven() {
         .await;
     publish(&queue.topic, &[json!({"key": "k", "value": 1})]).await;
     assert_eq!(queue.fail(1).await[0].key.as_deref(), Some("k"));
-    let refused = queue
-        .admin
-        .redrive(&queue.group, &queue.topic.name)
-        .await
-        .unwrap_err();
-    assert!(
-        refused.problem_code() == Some(ProblemCode::Conflict)
-            && refused.to_string().contains("compacted"),
-        "{refused}"
-    );
+    publish(&queue.topic, &[json!({"key": "k", "value": 2})]).await;
+    assert_eq!(queue.drain(1).await, [2]);
+
+    assert_eq!(queue.redrive().await, (1, 0, 0));
+    assert_eq!(queue.drain(1).await, [1]);
+    let lookup = format!("GET /topics/{}/keys/k", queue.topic.name);
+    assert_eq!(queue.call(&lookup, Value::Null).await["value"], 2);
 }

@@ -22,21 +22,6 @@ async fn abandon_transaction(queue: &Queue, topic: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_has_a_job_that_was_redriven_behind_an_open_transaction() {
-    let cluster = CLUSTER.get().await;
-    let queue = Queue::create(&cluster, "rf=3").await;
-    queue.topic.publish(1, 1).await;
-    queue.fail(1).await;
-    abandon_transaction(&queue, &queue.topic.name).await;
-    assert_eq!(queue.redrive().await, (1, 0, 0));
-
-    queue.back_up_with_and_restore(SHORT_WAIT).await;
-    assert_eq!(values(&queue.records(0).await), [1, 1]);
-    assert_eq!(queue.take(1).await[0]["offset"], 2);
-    assert_eq!(queue.redrive().await, (0, 1, 0));
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_backup_has_a_dead_letter_that_was_written_behind_an_open_transaction() {
     let cluster = CLUSTER.get().await;
     let queue = Queue::create(&cluster, "rf=3").await;

@@ -155,7 +155,7 @@ async fn a_text_topic_stores_strings_without_quotes_also_as_dead_letters() {
     assert_eq!(values(&topic.await_dead_letters(3, "").await), expected);
     let redriven = topic.send("POST /groups/{}/redrive", json!({"topic": topic.name}));
     assert_eq!(redriven.await.expect(200)["redriven"], 3);
-    assert_eq!(topic.consume().await[3..], stored);
+    assert_eq!(values(&topic.take(json!({})).await), expected);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -203,7 +203,9 @@ async fn a_redrive_skips_dead_letters_that_are_invalid() {
     assert_eq!(redriven["redriven"], 1, "{redriven}");
     let reason = redriven["skipped"][0]["reason"].as_str().unwrap();
     assert!(reason.contains("at /total"), "{reason}");
-    assert_eq!(topic.consume().await[2..], [Some(VALID.to_vec())]);
+    let jobs = topic.take(json!({})).await;
+    let valid: serde_json::Value = serde_json::from_slice(VALID).unwrap();
+    assert_eq!((jobs.len(), &jobs[0]["value"]), (1, &valid));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -325,6 +325,7 @@ mod tests {
             grown: false,
             created: None,
             tombstones_expired_ms: None,
+            has_redrives: false,
             mirroring: Default::default(),
         });
         Lane::new(

@@ -17,11 +17,6 @@ pub(super) struct Position {
     pub(super) offset: Offset,
     /// The end offset of each partition when the redrive began; empty for a listing.
     pub(super) ends: Vec<Offset>,
-    /// The number of dead letters after this cursor that this redrive has already published and
-    /// counted. This is nonzero if the redrive first had to finish work that an earlier redrive
-    /// request left incomplete. That work can include dead letters after the cursor.
-    #[serde(default)]
-    pub(super) counted_ahead: u64,
 }
 
 impl Position {
@@ -31,7 +26,6 @@ impl Position {
             partition: 0,
             offset: 0,
             ends: vec![],
-            counted_ahead: 0,
         }
     }
 

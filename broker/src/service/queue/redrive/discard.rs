@@ -12,12 +12,9 @@ use pubsub_core::group::requests;
 use pubsub_core::ids::{GroupId, Offset};
 use pubsub_core::limits::{REDRIVE_EXCLUDED_RANGES_MAX, REDRIVE_STEP_LETTERS};
 use pubsub_core::wire::error::ProblemCode;
-use pubsub_core::wire::redrive::{DiscardRequest, Discarded, SkippedDeadLetter};
+use pubsub_core::wire::redrive::{DiscardRequest, Discarded};
 use std::collections::BTreeSet;
 use std::ops::Range;
-
-const IN_PROGRESS: &str =
-    "a redrive has begun to return it; if that redrive was interrupted, repeat the redrive";
 
 /// Discards dead letters of one queue. This gives up their jobs, so it needs the permissions to
 /// cancel a job, in addition to those to list the dead letters.
@@ -89,10 +86,6 @@ async fn run(
     result.discarded = counts.discarded;
     result.already_discarded = counts.already_discarded;
     result.already_redriven = counts.already_redriven;
-    for (partition, offset) in counts.in_progress {
-        let skipped = SkippedDeadLetter::new(partition, offset, IN_PROGRESS);
-        result.skipped.push(skipped);
-    }
     Ok(result)
 }
 

@@ -5,7 +5,8 @@ use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
 use crate::service::groups::coordinator::coordinator_deadline;
 use crate::service::limits::memory::Lease;
-use crate::service::read::fetch::{Cursor, Reading, WAIT_MAX};
+use crate::service::publish::validation::{Values, findings};
+use crate::service::read::fetch::{Cursor, Reading};
 use crate::service::read::offsets::leader_view;
 use crate::service::topics::Topic;
 use futures::{StreamExt, TryStreamExt};
@@ -13,16 +14,19 @@ use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::feature::Feature;
 use pubsub_core::group::redrive::{Excluded, LedgerId, Letter, Marks};
 use pubsub_core::group::requests;
+use pubsub_core::group::work::jobs::JobId;
 use pubsub_core::ids::{GroupId, Offset, TopicPartition};
 use pubsub_core::limits::{REDRIVE_BATCH_BYTES, REDRIVE_REQUEST_RECORDS};
+use pubsub_core::validation::Violation;
 use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::wire::formats::Validation;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// Maximum number of partitions that one request works on concurrently.
-pub(super) const PARTITIONS_AT_ONCE: usize = 32;
+const PARTITIONS_AT_ONCE: usize = 32;
 /// A request stops reading pages once it has run for this long, so that it ends well before the
 /// client's timeout.
 const REQUEST_TIME: Duration = Duration::from_secs(3);
@@ -79,7 +83,6 @@ pub(super) async fn locate<'a>(
 }
 
 /// Reads the dead letters of one queue on behalf of one caller.
-#[derive(Clone)]
 pub(super) struct Source<'a> {
     pub(super) service: &'a Service,
     pub(super) cx: &'a Context,
@@ -95,9 +98,8 @@ pub(super) struct LetterPage {
     /// All records before this offset were examined.
     pub(super) next: Offset,
     pub(super) lease: Lease,
-    /// The number of records that were examined, and the size of their batches.
+    /// The number of records that were examined.
     records: usize,
-    bytes: usize,
 }
 
 impl LetterPage {
@@ -248,7 +250,7 @@ impl Source<'_> {
     }
 
     /// Returns the group that reads the dead-letter topic, if that is an SQS queue.
-    pub(super) fn sqs_group(&self) -> Option<GroupId> {
+    fn sqs_group(&self) -> Option<GroupId> {
         pubsub_core::sqs::group_of(&self.dead_letters.entry)
     }
 
@@ -297,7 +299,6 @@ impl Source<'_> {
             next: end.min(offsets.end),
             lease,
             records: 0,
-            bytes: page.bytes(),
         };
         for record in page
             .records()
@@ -317,57 +318,42 @@ impl Source<'_> {
         Ok(found)
     }
 
-    /// Adds to each dead letter in `page` the record details that only Kafka clients see. This
-    /// requires reading the batches again, in their stored format.
-    pub(super) async fn add_kafka_forms(
+    /// Returns the dead letters that the queue's topic rejects, by their index. Anyone who may
+    /// publish to the dead-letter topic could otherwise bypass validation.
+    pub(super) async fn rejections(
         &self,
-        partition: u32,
-        page: &mut LetterPage,
-    ) -> ServiceResult<()> {
-        let topics = std::slice::from_ref(&self.dead_letters);
-        let reading = Reading {
-            bytes_max: page.bytes,
-            retry_for: WAIT_MAX,
-            ..Reading::exact(self.service, topics, &SYSTEM)
+        letters: &[&Letter],
+    ) -> ServiceResult<BTreeMap<usize, Violation>> {
+        let explained_max = match self.topic.entry.config.validation {
+            Validation::Off => return Ok(BTreeMap::new()),
+            Validation::Report => 0,
+            _ => letters.len(),
         };
 
-        let mut done = 0;
-        while let Some(from) = page.letters.get(done).map(Letter::offset) {
-            let stored = reading
-                .page(Cursor::new(self.partition(partition), from), Instant::now())
-                .await?;
-            let before = done;
-            for batch in stored
-                .batches
-                .iter()
-                .filter(|batch| batch.base_offset() < page.next)
-            {
-                let forms = batch
-                    .kafka_forms(from..page.next)
-                    .map_err(|_| unread(partition))?;
-                let mut forms: BTreeMap<_, _> = forms.into_iter().collect();
-                let offsets = batch.base_offset()..batch.end_offset();
-                while let Some(letter) = page
-                    .letters
-                    .get_mut(done)
-                    .filter(|it| offsets.contains(&it.offset()))
-                {
-                    letter.form = forms.remove(&letter.offset());
-                    if batch.is_kafka() && letter.form.is_none() {
-                        return Err(unread(partition));
-                    }
-                    done += 1;
-                }
-            }
+        let value_of = |letter: &&Letter| Some(letter.record().value_bytes()?.into_owned().into());
+        let values = Values::Listed(letters.iter().map(value_of).collect());
+        let found = findings(self.service, self.cx, &self.topic, values, explained_max).await?;
+        Ok(found.explained.into_iter().collect())
+    }
 
-            // The dead letter was not found in the stored batches, perhaps because it has just been
-            // deleted. Return a retryable error. If the record was deleted, the retry reads a page
-            // without it and succeeds.
-            if done == before {
-                return Err(unread(partition));
-            }
+    /// If the dead-letter topic is an SQS queue, finishes redriven dead letters there, so that a
+    /// redrive moves them.
+    pub(super) async fn delete_from_queue(
+        &self,
+        partition: u32,
+        offsets: &[Offset],
+    ) -> ServiceResult<()> {
+        let Some(group) = self.sqs_group().filter(|_| !offsets.is_empty()) else {
+            return Ok(());
+        };
+        let jobs = offsets.iter().map(|offset| JobId::new(partition, *offset));
+        let cancel = requests::cancel_jobs(group, self.dead_letters.id, jobs.collect());
+
+        // A queue that refuses, for example because it is frozen, keeps its messages.
+        match self.service.group(cancel, coordinator_deadline()).await {
+            Err(error) if error.0.status >= 500 => Err(error),
+            Ok(_) | Err(_) => Ok(()),
         }
-        Ok(())
     }
 }
 
@@ -375,9 +361,4 @@ fn unread(partition: u32) -> ServiceError {
     unavailable(format!(
         "partition {partition} of the dead-letter topic cannot be read right now; try again"
     ))
-}
-
-/// Returns the error for a redrive that timed out waiting for concurrent redrives.
-pub(super) fn busy() -> ServiceError {
-    unavailable("other redrives of this queue are running; try again")
 }

@@ -162,6 +162,7 @@ fn status(group: &GroupDescription, selector: &Selector, topics: &[Topic]) -> Wo
     let stored = group.selectors.iter().find(|(own, _)| own == selector);
     let defaults = stored.map(|(_, defaults)| defaults.clone());
     let mut all = WorkingOn {
+        letter_topic: None,
         topic: TopicId(uuid::Uuid::nil()),
         settings: Settings::default().changed(defaults.unwrap_or_default()),
         waiting_workers: 0,

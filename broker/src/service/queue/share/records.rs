@@ -4,14 +4,17 @@
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::limits::memory::Lease;
+use crate::service::queue::origin::Origin;
 use crate::service::read::fetch::{Cursor, Reading, WAIT_MAX};
 use crate::service::read::page::Page;
 use crate::service::topics::Topic;
 use bytes::Bytes;
-use pubsub_core::group::work::{Receipt, Verdicts};
-use pubsub_core::ids::{Offset, TopicPartition};
+use pubsub_core::group::kafka::share::session::kafka_offset;
+use pubsub_core::group::redrive::{as_job, letter_partition};
+use pubsub_core::group::work::{Receipt, Verdicts, Worked};
+use pubsub_core::ids::Offset;
 use pubsub_core::limits::POLL_RECORDS_MAX;
-use pubsub_core::record::{BatchError, Keyed, Thinned};
+use pubsub_core::record::{Batch, BatchError, Keyed, Thinned};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
 
@@ -46,16 +49,18 @@ struct Cut {
     end: Offset,
 }
 
-/// Reads the records of `taken` that fit into `bytes_max`. As in Kafka, the first batch always does.
+/// Reads the records of the taken jobs that fit into `bytes_max`. As in Kafka, the first batch always
+/// does. Redriven jobs are added to the partition `fallback`.
 pub(super) async fn read(
     service: &Service,
     cx: &Context,
-    topic: &Topic,
-    taken: &[(Receipt, u32)],
+    (topic, fallback): (&Topic, u32),
+    worked: &Worked,
     bytes_max: usize,
 ) -> Read {
+    let origin = Origin::of(service, cx, topic, worked);
     let connection = cx.connection.as_ref();
-    let batch_bytes = topic.entry.config.batch_bytes_max();
+    let batch_bytes = origin.batch_bytes_max();
     let reservation = service
         .memory
         .reserve(connection, batch_bytes, bytes_max, Instant::now());
@@ -63,7 +68,7 @@ pub(super) async fn read(
     let (lease, mut bytes_max) = reservation.await.unwrap_or_default();
 
     let mut by_partition: BTreeMap<u32, BTreeMap<Offset, (Receipt, u32)>> = BTreeMap::new();
-    for job in taken {
+    for job in &worked.taken {
         let own = by_partition.entry(job.0.partition).or_default();
         own.insert(job.0.offset, *job);
     }
@@ -73,14 +78,11 @@ pub(super) async fn read(
         ..Read::default()
     };
     for (partition, mut unread) in by_partition {
-        let at = TopicPartition {
-            topic: topic.id,
-            partition,
-        };
+        let shown = letter_partition(partition).map_or(partition, |_| fallback);
         while read.bytes < bytes_max {
             let wanted = unread.keys().copied().collect();
             let left = bytes_max - read.bytes;
-            let Some(cut) = read_once(service, cx, topic, at, wanted, left).await else {
+            let Some(cut) = read_once(service, &origin, partition, wanted, left).await else {
                 break;
             };
             if read.bytes > 0 && cut.bytes > left {
@@ -89,7 +91,7 @@ pub(super) async fn read(
                 break;
             }
             let later = unread.split_off(&cut.end);
-            read.add(partition, std::mem::replace(&mut unread, later), cut);
+            read.add(shown, std::mem::replace(&mut unread, later), cut);
         }
         let left_over = unread.into_values().map(|(receipt, _)| receipt);
         read.undelivered.back.extend(left_over);
@@ -118,12 +120,13 @@ impl Read {
 /// reach beyond it.
 async fn read_once(
     service: &Service,
-    cx: &Context,
-    topic: &Topic,
-    at: TopicPartition,
+    origin: &Origin<'_>,
+    partition: u32,
     wanted: BTreeSet<Offset>,
     bytes_max: usize,
 ) -> Option<Cut> {
+    let (topic, at, cx) = origin.locate(partition)?;
+
     // Redelivered jobs can be far apart, and the records between them need not be read.
     let first = *wanted.first()?;
     let near = first..first + u64::from(POLL_RECORDS_MAX);
@@ -138,13 +141,19 @@ async fn read_once(
     let cursor = Cursor::new(at, first);
     let page = reading.page(cursor, Instant::now()).await.ok()?;
 
-    let cutting = tokio::task::spawn_blocking(move || cut_out(&page, &wanted, bytes_max));
+    let cutting =
+        tokio::task::spawn_blocking(move || cut_out(&page, partition, &wanted, bytes_max));
     let cut = cutting.await.ok()?.ok()?;
     (cut.end > first).then_some(cut)
 }
 
 /// Removes all records but `wanted` from stored batches, and converts them to Kafka's format.
-fn cut_out(page: &Page, wanted: &BTreeSet<Offset>, bytes_max: usize) -> Result<Cut, BatchError> {
+fn cut_out(
+    page: &Page,
+    partition: u32,
+    wanted: &BTreeSet<Offset>,
+    bytes_max: usize,
+) -> Result<Cut, BatchError> {
     let mut cut = Cut {
         end: page.log_start,
         ..Cut::default()
@@ -162,10 +171,14 @@ fn cut_out(page: &Page, wanted: &BTreeSet<Offset>, bytes_max: usize) -> Result<C
                 && wanted.contains(&record.offset)
                 && cut.present.insert(record.offset)
         };
-        let converted = match batch.thinned(keep)? {
+        let kept = match batch.thinned(keep)? {
             (Thinned::Nothing, _) | (_, 0) => continue,
-            (Thinned::Whole, _) => batch.to_kafka()?,
-            (Thinned::Some(thinned), _) => thinned.to_kafka()?,
+            (Thinned::Whole, _) => batch.clone(),
+            (Thinned::Some(thinned), _) => thinned,
+        };
+        let converted = match letter_partition(partition) {
+            Some(_) => redriven(&kept, partition)?,
+            None => kept.to_kafka()?,
         };
         // Batches that were published over HTTP can become many times larger in Kafka's format.
         if cut.bytes > 0 && cut.bytes + converted.len() > bytes_max {
@@ -177,4 +190,19 @@ fn cut_out(page: &Page, wanted: &BTreeSet<Offset>, bytes_max: usize) -> Result<C
         cut.batches.push(converted);
     }
     Ok(cut)
+}
+
+/// Returns the jobs of a batch of dead letters in Kafka's format, at the offsets of their redriven
+/// `partition`.
+fn redriven(letters: &Batch, partition: u32) -> Result<Bytes, BatchError> {
+    let forms = BTreeMap::from_iter(letters.kafka_forms(0..Offset::MAX)?);
+    let runs = letters.dense()?;
+
+    let mut jobs = Vec::new();
+    for letter in runs.iter().flat_map(Batch::records) {
+        let offset = kafka_offset(&Receipt::from((partition, letter.offset, 0)));
+        let job = as_job(&letter, forms.get(&letter.offset), offset)?;
+        jobs.extend_from_slice(&job.to_kafka()?);
+    }
+    Ok(jobs.into())
 }

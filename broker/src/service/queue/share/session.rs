@@ -243,7 +243,8 @@ impl ShareConsumer {
                         .settle(self.now(), topic, &verdicts, &worked.refused);
                     for receipt in &worked.refused {
                         let stale = Failure::Session(Refusal::NotAcquired);
-                        served.of(topic, receipt.partition).unacknowledged = Some(stale);
+                        let partition = request.partition_of(topic, receipt);
+                        served.of(topic, partition).unacknowledged = Some(stale);
                     }
                 }
                 Err(error) => {
@@ -256,7 +257,8 @@ impl ShareConsumer {
                         ..
                     } = verdicts;
                     for receipt in [done, retry, dead, renew, gone].into_iter().flatten() {
-                        let result = &mut served.of(topic, receipt.partition).unacknowledged;
+                        let partition = request.partition_of(topic, &receipt);
+                        let result = &mut served.of(topic, partition).unacknowledged;
                         result.get_or_insert_with(|| Failure::Service(error.clone()));
                     }
                 }
@@ -355,14 +357,17 @@ impl ShareConsumer {
         };
 
         let WorkedAny { topic, worked, .. } =
-            self.take(cx, candidates, records_max, deadline).await?;
+            self.take(cx, &candidates, records_max, deadline).await?;
         let source = served.topics.iter().find(|it| Some(it.id) == topic);
         let Some(source) = source.filter(|_| !worked.taken.is_empty()).cloned() else {
             return Ok(false);
         };
 
         let bytes_max = wanted.bytes_max.min(quota_bytes).clamp(1, POLL_BYTES_MAX);
-        Ok(self.deliver(cx, &source, &worked, bytes_max, served).await)
+        let fetched = candidates.iter().find(|it| it.topic == source.id);
+        let fallback = fetched.and_then(|it| it.only.as_ref()?.first().copied());
+        let source = (&source, fallback.unwrap_or_default());
+        Ok(self.deliver(cx, source, &worked, bytes_max, served).await)
     }
 
     /// Creates the queues of the topics that are new in the session. A member's heartbeat has
@@ -381,7 +386,7 @@ impl ShareConsumer {
     async fn take(
         &self,
         cx: &Context,
-        candidates: Vec<Candidate>,
+        candidates: &[Candidate],
         records_max: u32,
         deadline: Instant,
     ) -> ServiceResult<WorkedAny> {
@@ -389,13 +394,13 @@ impl ShareConsumer {
         // candidates with partitions are admitted without it.
         let selector = candidates[0].name.as_str().parse::<Selector>();
         let selector = selector.map_err(|error| unavailable(error.to_string()))?;
-        let digest = digest(&selector, &candidates);
+        let digest = digest(&selector, candidates);
 
         for relistings in 0..=RELISTINGS_MAX {
             let wait_ms = next_wait_ms(cx, deadline);
             let operation = Operation::Take(TakeAny {
                 digest,
-                candidates: (relistings > 0).then(|| candidates.clone()),
+                candidates: (relistings > 0).then(|| candidates.to_vec()),
                 take: Take {
                     records_max,
                     wait_ms,
@@ -422,12 +427,12 @@ impl ShareConsumer {
     async fn deliver(
         &mut self,
         cx: &Context,
-        topic: &Topic,
+        (topic, fallback): (&Topic, u32),
         worked: &Worked,
         bytes_max: usize,
         served: &mut Served,
     ) -> bool {
-        let read = records::read(&self.service, cx, topic, &worked.taken, bytes_max).await;
+        let read = records::read(&self.service, cx, (topic, fallback), worked, bytes_max).await;
 
         // The grant may have been revoked during the wait. The next request reports that.
         let name = topic.name.as_str();

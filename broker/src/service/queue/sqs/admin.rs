@@ -12,6 +12,7 @@ use crate::service::delayed::{cancel_or_await_delayed, survey_delayed};
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
 use crate::service::groups::coordinator::coordinator_deadline;
 use crate::service::groups::{self, lag};
+use crate::service::queue::redrive::holds;
 use crate::service::queue::settings::configure;
 use crate::service::read::offsets::ends_of;
 use crate::service::router::concurrency::concurrently;
@@ -426,7 +427,10 @@ pub(crate) async fn purge(service: &Service, cx: &Context, name: &str) -> Servic
         .await?;
 
     if queue.owns_topic() {
+        // The messages that a redrive has moved to another queue still have their records here.
+        let holds = holds::of(service, queue.topic.id).await?;
         for (partition, end) in (0..).zip(ends) {
+            let end = holds.get(&partition).map_or(end, |held| end.min(*held));
             let mut request = PurgeRequest::default();
             request.partition = Some(partition);
             request.before_offset = Some(end);

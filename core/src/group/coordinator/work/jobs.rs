@@ -6,6 +6,7 @@ use crate::backup::Marks;
 use crate::group::coordinator::round::Round;
 use crate::group::positions::Positions;
 use crate::group::queue::Queue;
+use crate::group::redrive::{letter_partition, redriven_partition};
 use crate::group::work::jobs::{Cancellation, JobId, JobStanding, JobState};
 use crate::group::{GroupError, JobPage, Reader};
 use crate::ids::Offset;
@@ -48,6 +49,9 @@ impl Work {
         job: JobId,
         positions: &Positions,
     ) -> JobStanding {
+        if self.is_past_redriven_jobs(id, job) {
+            return JobStanding::Finished;
+        }
         if let Some(queue) = self.queue(id, job.partition) {
             return queue.standing(now, job);
         }
@@ -55,6 +59,12 @@ impl Work {
         let reader = Reader::Group(id.group.clone());
         let committed = positions.find(&reader, id.topic, job.partition);
         Queue::behind(committed.map(|finished| finished.offset)).standing(now, job)
+    }
+
+    /// Returns whether an id names a redriven partition, but lies beyond its last job.
+    fn is_past_redriven_jobs(&self, id: &QueueId, job: JobId) -> bool {
+        let end = self.queue(id, job.partition).and_then(Queue::redriven_end);
+        letter_partition(job.partition).is_some() && end.is_none_or(|end| job.offset >= end)
     }
 
     /// Returns the dead letters that a queue on a dead-letter topic has processed, by partition.
@@ -129,11 +139,15 @@ impl Work {
         }
 
         let mut selected: BTreeMap<u32, BTreeSet<Offset>> = BTreeMap::new();
-        for job in jobs {
+        for job in jobs
+            .iter()
+            .filter(|it| !self.is_past_redriven_jobs(id, **it))
+        {
             let offsets = selected.entry(job.partition).or_default();
             offsets.insert(job.offset);
         }
-        let partitions = selected.last_key_value().map_or(0, |(last, _)| last + 1);
+        let last = selected.range(..redriven_partition(0)).next_back();
+        let partitions = last.map_or(0, |(last, _)| last + 1);
         self.add_queues(id, partitions, positions);
 
         let may_grow = self.may_grow(&id.group);
@@ -155,7 +169,8 @@ impl Work {
         Ok(Some(counts))
     }
 
-    /// Finishes the jobs before `ends`, which has one offset for each partition.
+    /// Finishes the jobs before `ends`, which has one offset for each partition, and all redriven
+    /// jobs.
     pub(in crate::group::coordinator) fn skip_jobs(
         &mut self,
         now: Mono,
@@ -168,13 +183,14 @@ impl Work {
         self.add_queues(id, partitions, positions);
 
         let queues = &mut self.topics.entry(id.clone()).or_default().queues;
-        for (partition, end) in (0..).zip(ends) {
-            if let Some(queue) = queues.get_mut(&partition)
-                && queue.begins_before(*end)
+        for (partition, queue) in queues {
+            let own_end = ends.get(*partition as usize).copied();
+            if let Some(end) = queue.redriven_end().or(own_end)
+                && queue.begins_before(end)
             {
                 queue.begin_history();
-                queue.finish_before(*end);
-                self.changed.insert((id.clone(), partition));
+                queue.finish_before(end);
+                self.changed.insert((id.clone(), *partition));
             }
         }
         self.log_changes(now, positions, next);

@@ -25,6 +25,12 @@ impl Work {
         self.image.as_ref()?.topics.get(&topic).map(Arc::as_ref)
     }
 
+    /// Returns 0 for a topic that is not in the image.
+    pub(super) fn partition_count(&self, topic: TopicId) -> u32 {
+        let count = self.entry(topic).map(|entry| entry.partitions.len());
+        count.and_then(|it| it.try_into().ok()).unwrap_or_default()
+    }
+
     /// Returns whether the topic is frozen or a mirror.
     pub(in crate::group::coordinator) fn is_read_only(&self, topic: TopicId) -> bool {
         self.entry(topic)
@@ -54,10 +60,7 @@ impl Work {
         partitions: u32,
         positions: &Positions,
     ) {
-        let known = self
-            .entry(id.topic)
-            .and_then(|entry| u32::try_from(entry.partitions.len()).ok());
-        let partitions = partitions.max(known.unwrap_or_default());
+        let partitions = partitions.max(self.partition_count(id.topic));
 
         let reader = Reader::Group(id.group.clone());
         let is_read_only = self.is_read_only(id.topic);
@@ -157,6 +160,7 @@ impl Work {
     ) {
         self.reselect_without(|id| deleted.contains(&id.topic), next);
         self.delete_queues(|id, _| deleted.contains(&id.topic), next);
+        self.drop_redriven(|_, letters| deleted.contains(&letters), next);
 
         let dropped: BTreeSet<QueueId> = self
             .topics

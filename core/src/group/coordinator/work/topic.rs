@@ -3,12 +3,14 @@
 
 mod blocked;
 mod ends;
+mod redriven;
 
 use super::QueueId;
 use super::pacer::Pacer;
 use crate::Mono;
 use crate::control::Ticket;
 use crate::group::queue::{Handed, Holding, KeyOrder, KeyRules, Queue, Terms};
+use crate::group::redrive::letter_partition;
 use crate::group::work::dead_letters::DeadLetterMode;
 use crate::group::work::{DeadLetter, Peek, Purpose, Receipt, Settings, Take, Worked};
 use crate::ids::TopicPartition;
@@ -26,7 +28,7 @@ pub(super) const FIRST_PEEK_MS: u64 = 1_000;
 #[derive(Clone, Copy)]
 pub(super) struct Wanted<'a> {
     pub(super) take: Take,
-    /// The partitions to take from, if not all.
+    /// The partitions to take from, if not all. Redriven partitions are always included.
     pub(super) only: Option<&'a BTreeSet<u32>>,
     pub(super) holding: Holding,
 }
@@ -45,8 +47,8 @@ pub(super) struct Topic {
     pub(super) selections: usize,
     /// The progress of the current scan in each partition that it has a result of.
     frontiers: BTreeMap<u32, Frontier>,
-    /// A counter that selects the partition from which jobs are taken first. It advances with every
-    /// take, so that all partitions are served.
+    /// The next take starts after this partition. It advances with every take, so that all
+    /// partitions are served.
     turn: u32,
     order: KeyOrder,
     pub(super) pacer: Pacer,
@@ -196,6 +198,7 @@ impl Topic {
             taken,
             expired,
             ack_wait_ms: terms.ack_wait_ms,
+            letter_topic: self.letter_topic(),
             ..Worked::default()
         }
     }
@@ -225,10 +228,12 @@ impl Topic {
     /// Returns the delivery number of the topic's most recent job, in the partitions `only` or in
     /// all.
     pub(super) fn last_delivery(&self, only: Option<&BTreeSet<u32>>) -> u64 {
+        let is_wanted =
+            |at: u32| letter_partition(at).is_some() || only.is_none_or(|only| only.contains(&at));
         let numbers = self
             .queues
             .iter()
-            .filter(|(partition, _)| only.is_none_or(|only| only.contains(*partition)))
+            .filter(|(partition, _)| is_wanted(**partition))
             .map(|(_, queue)| queue.last_delivery());
         numbers.max().unwrap_or_default()
     }
@@ -310,14 +315,16 @@ impl Topic {
         // each would always begin at the same partition.
         if let Some(only) = only {
             let mut partitions: Vec<u32> = only.iter().copied().collect();
+            partitions.extend(self.redriven().map(|(partition, _)| *partition));
             partitions.sort_by_key(|at| self.queues.get(at).map(Queue::last_delivery));
             return partitions;
         }
 
-        self.turn = self.turn.wrapping_add(1);
-        let first = self.turn % u32::try_from(self.queues.len().max(1)).unwrap_or(u32::MAX);
-        let in_turn = self.queues.range(first..).chain(self.queues.range(..first));
-        in_turn.map(|(partition, _)| *partition).collect()
+        let next = self.turn.wrapping_add(1);
+        let in_turn = self.queues.range(next..).chain(self.queues.range(..next));
+        let partitions: Vec<u32> = in_turn.map(|(partition, _)| *partition).collect();
+        self.turn = partitions.first().copied().unwrap_or_default();
+        partitions
     }
 
     /// Returns the record timestamp up to which all partitions have been scanned for jobs. The keys
@@ -339,6 +346,9 @@ impl Topic {
     pub(super) fn take_dead_letters(&mut self, id: &QueueId) -> Vec<DeadLetter> {
         let mut dead_letters = Vec::new();
         for (partition, queue) in &mut self.queues {
+            let letters = queue.letter_topic().zip(letter_partition(*partition));
+            let redriven_from =
+                letters.map(|(topic, partition)| TopicPartition { topic, partition });
             for job in queue.take_dying() {
                 dead_letters.push(DeadLetter {
                     group: id.group.clone(),
@@ -346,6 +356,7 @@ impl Topic {
                         topic: id.topic,
                         partition: *partition,
                     },
+                    redriven_from,
                     delivery: job.delivery,
                     offset: job.offset,
                     attempts: job.attempts,
@@ -388,6 +399,7 @@ impl Topic {
                 paused: self.settings.paused,
                 blocked: blocked.clone(),
                 expired: take_expired(&mut self.queues),
+                letter_topic: None,
             };
             timed_out.push((taker.ticket, worked));
             false
@@ -439,6 +451,7 @@ impl Topic {
                 dead_letters: self.settings.dead_letters,
                 dead_letters_of: vec![],
                 purpose: Purpose::Scan(self.scan),
+                redriven_to: None,
             });
         }
         peeks
@@ -472,6 +485,7 @@ impl Topic {
                 dead_letters: DeadLetterMode::All,
                 dead_letters_of: vec![],
                 purpose,
+                redriven_to: None,
             })
         });
         peeks.collect()

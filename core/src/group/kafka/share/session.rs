@@ -3,6 +3,7 @@
 
 use super::LOCK_MS_DEFAULT;
 use crate::Mono;
+use crate::group::redrive::{letter_partition, redriven_partition};
 use crate::group::work::{Receipt, Verdicts};
 use crate::ids::{Offset, TopicId, TopicPartition};
 use crate::limits::POLL_RECORDS_MAX;
@@ -14,6 +15,11 @@ const HELD_MAX: usize = 10_000;
 const SESSION_BYTES: usize = 1_024;
 const PARTITION_BYTES: usize = 64;
 const HELD_BYTES: usize = 96;
+
+/// Kafka has no redriven partitions, so their jobs get offsets from here on, which no log reaches.
+const FIRST_REDRIVEN_OFFSET: Offset = 1 << 62;
+/// How many of those offsets each redriven partition has.
+const REDRIVEN_OFFSETS: Offset = 1 << 52;
 
 /// The session epochs that open and close a session.
 const OPENING: i32 = 0;
@@ -88,6 +94,18 @@ impl Request {
     /// Returns whether the session ends after the request's acknowledgements.
     pub fn closes_session(&self) -> bool {
         self.epoch == CLOSING
+    }
+
+    /// Returns the partition in which the request acknowledges a job.
+    pub fn partition_of(&self, topic: TopicId, job: &Receipt) -> u32 {
+        if letter_partition(job.partition).is_none() {
+            return job.partition;
+        }
+        let offset = kafka_offset(job).cast_signed();
+        let covers = |one: &Acknowledgement| (one.first..=one.last).contains(&offset);
+        let mut listed = self.partitions.iter();
+        let found = listed.find(|(at, all)| at.topic == topic && all.iter().any(covers));
+        found.map_or(0, |(at, _)| at.partition)
     }
 
     /// Returns the limits for acquiring records, if the request wants any.
@@ -206,9 +224,10 @@ impl ShareSession {
             let (first, last) = one.range(next, may_renew)?;
             next = last + 1;
 
+            let (at, start) = job_at(at, first);
             let mut records = 0;
-            for ((_, offset), lock) in self.held.range((at, first)..=(at, last)) {
-                let kind = one.type_at(offset - first);
+            for ((_, offset), lock) in self.held.range((at, start)..=(at, start + (last - first))) {
+                let kind = one.type_at(offset - start);
                 records += u64::from(kind != GAP);
                 found.push((Receipt::from((at.partition, *offset, lock.delivery)), kind));
             }
@@ -261,6 +280,24 @@ impl ShareSession {
         }
         receipts
     }
+}
+
+/// Returns the offset under which a share consumer gets a job. A redriven job can come in any
+/// partition of the consumer's session.
+pub fn kafka_offset(job: &Receipt) -> Offset {
+    letter_partition(job.partition).map_or(job.offset, |letters| {
+        FIRST_REDRIVEN_OFFSET + Offset::from(letters) * REDRIVEN_OFFSETS + job.offset
+    })
+}
+
+/// The inverse of [`kafka_offset`], for an offset that a consumer acknowledges in `at`.
+fn job_at(at: TopicPartition, offset: Offset) -> (TopicPartition, Offset) {
+    let Some(rest) = offset.checked_sub(FIRST_REDRIVEN_OFFSET) else {
+        return (at, offset);
+    };
+    let letters = u32::try_from(rest / REDRIVEN_OFFSETS).unwrap_or(u32::MAX);
+    let partition = redriven_partition(letters);
+    (TopicPartition { partition, ..at }, rest % REDRIVEN_OFFSETS)
 }
 
 fn key_of(topic: TopicId, receipt: &Receipt) -> (TopicPartition, Offset) {
@@ -393,6 +430,21 @@ mod tests {
             ..Verdicts::default()
         };
         assert_eq!(translate(&session, &all), Ok(expected));
+    }
+
+    #[test]
+    fn a_redriven_job_is_told_from_a_record_with_the_same_offset() {
+        let mut session = holding(&[4]);
+        let redriven = Receipt::from((redriven_partition(999), 4, 7));
+        session.hold(0, AT.topic, redriven, 1_000);
+
+        let offset = i64::try_from(kafka_offset(&redriven)).unwrap();
+        let all = [(4, 4, vec![ACCEPT]), (offset, offset, vec![REJECT])];
+        let verdicts = translate(&session, &all).unwrap();
+        assert_eq!(
+            (verdicts.done, verdicts.dead),
+            (vec![receipt(4)], vec![redriven])
+        );
     }
 
     #[test]

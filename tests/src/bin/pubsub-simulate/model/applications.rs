@@ -5,7 +5,7 @@ use super::caller::{NO_BODY, until};
 use super::operation::Protocol;
 use super::record::Sample;
 use super::run::{Run, TOPICS};
-use super::state::{Job, Position, number, position_of};
+use super::state::{Job, Position, REDRIVEN, number, position_of};
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -286,10 +286,7 @@ impl Run {
                 // The model considers this job finished, so the broker may list it only if its
                 // record was deleted. The broker might not drop such a job until the next `/take`
                 // request.
-                _ => ensure!(
-                    position.1 < model.partitions[position.0].start,
-                    "{found} is not open"
-                ),
+                _ => ensure!(model.is_deleted(position), "{found} is not open"),
             }
         }
         ensure!(in_flight == model.queues[queue].in_flight(), "{page}");
@@ -331,31 +328,13 @@ impl Run {
         let headers = &letter.http["headers"];
         let is_skipped =
             headers["dead-letter-compacted"] == "true" || (letter.is_huge() && !model.allows_huge);
-        let origin: usize = headers["dead-letter-partition"]
-            .as_str()
-            .context("no partition")?
-            .parse()?;
-        let partition = model.partition_of_copy(&letter, origin, model.partitions.len());
-        let is_compacted = model.compact;
         let job = ["partition", "offset", "published-ms", "id"]
             .map(|name| &headers[format!("dead-letter-{name}")]);
         let job = format!("{job:?}");
-        // Commit any open transaction first. Otherwise the redriven record would be stored after
-        // the transaction's first record, and the test could not read it until the transaction
-        // ends.
-        self.commit_if_open_in(topic, partition).await?;
         self.redriven_to.insert(topic);
         let response = self.caller.send(self.via, &operation, &body).await?;
-        if is_compacted || is_skipped {
-            let skipped = items(&response.json()["skipped"]).len();
-            ensure!(
-                if is_compacted {
-                    response.status == 409
-                } else {
-                    skipped == 1
-                },
-                "{response}"
-            );
+        if is_skipped {
+            ensure!(items(&response.json()["skipped"]).len() == 1, "{response}");
             return Ok(());
         }
         ensure!(response.status == 200, "{response}");
@@ -363,23 +342,14 @@ impl Run {
             .await?;
         self.topics[topic].queues[queue].redriven.insert(position);
         // The broker may have written more than one dead letter for the same failed job. Only the
-        // first redrive for that job stores a record.
+        // first redrive for that job adds one.
         let is_first = self.topics[topic].queues[queue].redriven_jobs.insert(job);
         self.reach("a repeated dead letter is redriven", !is_first);
         if is_first {
-            let found = self.read_new(topic, partition).await?;
-            ensure!(
-                found.len() == 1,
-                "the redrive stored {} records",
-                found.len()
-            );
-            self.append(topic, letter.clone(), &found[0])?;
-            let copies = &mut self.topics[topic].queues[queue].copies;
-            copies.insert(position_of(&found[0])?, position);
-            self.reach(
-                "a Kafka record is redriven",
-                letter.origin == Protocol::Kafka,
-            );
+            let is_kafka = letter.origin == Protocol::Kafka;
+            self.reach("a Kafka record is redriven", is_kafka);
+            let returned = &mut self.topics[topic].queues[queue].returned;
+            returned.insert((REDRIVEN + position.0, position.1), letter);
         }
         let all = &self.topics[topic].queues[queue].redriven;
         let body = request(all);
@@ -387,9 +357,12 @@ impl Run {
         let (redriven, already_redriven) = self.finish_redrive(&operation, body, first).await?;
         ensure!(
             (redriven, already_redriven) == (0, all.len()),
-            "a repeated redrive of {all:?} published {redriven}, and passed {already_redriven}"
+            "a repeated redrive of {all:?} returned {redriven}, and passed {already_redriven}"
         );
-        Ok(())
+
+        // The other queue of the topic must not notice the redrive.
+        self.check_queue(topic, 0).await?;
+        self.check_queue(topic, 1).await
     }
 
     /// Continues a redrive from its first response until none has a `next`, as after a fault. Returns

@@ -4,7 +4,7 @@
 use super::operation::{Action, Operation, Protocol, Verdict};
 use super::record::{Headers, Key, Payload, Sample};
 use super::run::Run;
-use super::state::Job;
+use super::state::{Job, is_redriven};
 use anyhow::{Result, ensure};
 use serde_json::json;
 
@@ -83,7 +83,8 @@ impl Run {
         }
 
         let unfinished = model.unfinished(queue);
-        for position in model.positions() {
+        let redriven = model.queues[queue].returned.keys().copied();
+        for position in model.positions().into_iter().chain(redriven) {
             let states: &[&str] = match model.queues[queue].jobs.get(&position) {
                 Some(Job::Finished) => &["finished"],
                 Some(Job::InFlight { .. }) => &["in_flight"],
@@ -100,21 +101,13 @@ impl Run {
             );
             let found = self.caller.get(self.via, &path).await?;
 
-            // After a reset, a redriven copy is skipped once its replayed original is finished.
-            let original = found["record"]["headers"]["dead-letter-offset"].as_str();
-            let original = original.and_then(|offset| {
-                model.queues[queue]
-                    .jobs
-                    .get(&(position.0, offset.parse().ok()?))
-            });
-            let is_skipped = found["state"] == "finished"
-                && model.may_skip(queue, position)
-                && original == Some(&Job::Finished);
             ensure!(
-                is_skipped || states.iter().any(|state| found["state"] == *state),
+                states.iter().any(|state| found["state"] == *state),
                 "not {states:?}: {found}"
             );
-            model.record(position).check_http(&found["record"])?;
+            if !is_redriven(position) || found["state"] != "finished" {
+                model.job(queue, position).check_http(&found["record"])?;
+            }
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use super::operation::{Ending, Protocol, Verdict};
 use super::record::{Headers, Key, Payload, Sample};
 use super::run::{Run, TOPICS};
 use super::settings::HUGE_BYTES_MAX;
-use super::state::{Position, Queue, Topic};
+use super::state::{Position, Queue, Topic, is_redriven};
 use anyhow::{Context, Result, ensure};
 use pubsub_core::kafka::Api;
 use pubsub_tests::cluster::await_condition::scaled;
@@ -280,7 +280,8 @@ impl Run {
             // Acknowledge the jobs that are in flight. This must succeed even though retention has
             // deleted their records.
             self.ack_all(topic, queue).await?;
-            self.topics[topic].queues[queue].clear();
+            let jobs = &mut self.topics[topic].queues[queue].jobs;
+            jobs.retain(|position, _| is_redriven(*position));
         }
         self.await_metadata(topic).await
     }
@@ -473,7 +474,7 @@ impl Run {
         }
         for (topic, queue) in (0..TOPICS).flat_map(|topic| [(topic, 0), (topic, 1)]) {
             for position in self.topics[topic].queues[queue].in_flight() {
-                if self.topics[topic].record(position).removable {
+                if self.topics[topic].may_skip(queue, position) {
                     self.ack(topic, queue, position, Verdict::Done).await?;
                 }
             }

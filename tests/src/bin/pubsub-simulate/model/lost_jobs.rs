@@ -29,7 +29,7 @@ impl Run {
         for (position, found) in self.open_jobs(topic, queue).await? {
             let model = &self.topics[topic];
             let known = model.queues[queue].jobs.get(&position);
-            let is_deleted = position.1 < model.partitions[position.0].start;
+            let is_deleted = model.is_deleted(position);
             let is_in_flight = found["state"] == "in_flight";
             if matches!(known, Some(Job::InFlight { .. })) || (is_deleted && !is_in_flight) {
                 continue;

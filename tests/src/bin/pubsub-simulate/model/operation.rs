@@ -209,7 +209,7 @@ pub(super) enum Action {
         is_latest: bool,
     },
     /// Publishes a copy of the newest dead letter, including its headers, to topic `to`. If the
-    /// dead letter originally came from topic `to`, the copy acts as a redrive.
+    /// dead letter originally came from topic `to`, only its own group takes the copy.
     Republish {
         protocol: Protocol,
         to: usize,

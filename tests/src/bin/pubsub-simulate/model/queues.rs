@@ -6,7 +6,7 @@ use super::caller::until;
 use super::operation::{Protocol, Verdict};
 use super::record::Expected;
 use super::run::{ATTEMPTS_MAX, Run, TOPICS};
-use super::state::{Job, Position, number, position_of};
+use super::state::{Job, Position, REDRIVEN, is_redriven, number, position_of};
 use anyhow::{Context, Result, bail, ensure};
 use pubsub_tests::http::items;
 use serde_json::{Value, json};
@@ -132,16 +132,18 @@ impl Run {
             receipt,
             job["attempt"].as_u64().context("no attempt")?,
         )?;
-        model.partitions[position.0].records[position.1].learn_time(job);
-        model.record(position).check_http(job)?;
-        let is_redriven = model
-            .record(position)
+        if !is_redriven(position) {
+            model.partitions[position.0].records[position.1].learn_time(job);
+        }
+        let record = model.job(queue, position);
+        record.check_http(job)?;
+        let is_foreign = record
             .failed_in()
-            .map(|(origin, _)| origin == model.name);
-        self.reach("a redriven job is delivered", is_redriven == Some(true));
+            .is_some_and(|(origin, _)| origin != model.name);
+        self.reach("a redriven job is delivered", is_redriven(position));
         self.reach(
             "a job with the dead-letter headers of another topic is delivered",
-            is_redriven == Some(false),
+            is_foreign,
         );
         Ok(())
     }
@@ -163,7 +165,7 @@ impl Run {
         // the record no longer blocks the next record with that key. Acknowledge such jobs as done
         // instead.
         let model = &self.topics[topic];
-        let is_uncertain = (model.record(position).removable || model.is_blocked(queue, position))
+        let is_uncertain = (model.may_skip(queue, position) || model.is_blocked(queue, position))
             && verdict != Verdict::Dead;
         self.ack(
             topic,
@@ -258,11 +260,12 @@ impl Run {
 
         let mut missing: Vec<_> = jobs.iter().map(|(job, ..)| *job).collect();
         while let Some(&next) = missing.first() {
-            for found in self.new_dead_letters(topic, next).await? {
+            for found in self.new_dead_letters(topic, queue, next).await? {
                 let offset = &found["headers"]["dead-letter-offset"];
+                let model = &self.topics[topic];
                 let dead = jobs
                     .iter()
-                    .find(|(job, ..)| *offset == json!(job.1.to_string()));
+                    .find(|(job, ..)| *offset == origin_of(model.job(queue, *job), *job)[1]);
                 let dead = *dead.with_context(|| format!("unexpected dead letter {found}"))?;
                 self.append_dead_letter(topic, queue, dead, &found)?;
                 missing.retain(|job| *job != dead.0);
@@ -272,10 +275,15 @@ impl Run {
     }
 
     /// Waits for new records in the partition that gets the dead letter of `job`.
-    async fn new_dead_letters(&mut self, topic: usize, job: Position) -> Result<Vec<Value>> {
+    async fn new_dead_letters(
+        &mut self,
+        topic: usize,
+        queue: usize,
+        job: Position,
+    ) -> Result<Vec<Value>> {
         let model = &self.topics[topic];
         let letters = topic + TOPICS;
-        let record = model.record(job).clone();
+        let record = model.job(queue, job).clone();
         let partitions = model.partitions.len();
 
         if self.topics[letters].partitions.is_empty() {
@@ -285,10 +293,11 @@ impl Run {
             self.await_metadata(letters).await?;
         }
         let count = self.topics[letters].partitions.len();
-        let partition = self.topics[topic].partition_of_copy(&record, job.0, count);
+        let origin = job.0 % REDRIVEN;
+        let partition = self.topics[topic].partition_of_copy(&record, origin, count);
         // If compaction has removed the record, its dead letter has no key.
         let keyless = if record.removable {
-            job.0 % count
+            origin % count
         } else {
             partition
         };
@@ -316,15 +325,16 @@ impl Run {
     ) -> Result<()> {
         let model = &self.topics[topic];
         let letters = topic + TOPICS;
-        let record = model.record(job).clone();
+        let record = model.job(queue, job).clone();
+        let [partition, offset, published_ms] = origin_of(&record, job);
         let history = [
             ("group", model.queues[queue].group.clone()),
             ("topic", model.name.clone()),
-            ("partition", job.0.to_string()),
-            ("offset", job.1.to_string()),
+            ("partition", partition),
+            ("offset", offset),
             ("attempts", attempts.to_string()),
             ("reason", reason.to_owned()),
-            ("published-ms", record.appended_ms.to_string()),
+            ("published-ms", published_ms),
         ];
         if record.removable && found["headers"]["dead-letter-compacted"] == "true" {
             let mut notice = Expected::from_http(
@@ -416,16 +426,12 @@ impl Run {
         to_latest: bool,
     ) -> Result<()> {
         self.ack_all(topic, queue).await?;
-        let letters = self.topics[topic + TOPICS].positions();
         let model = &mut self.topics[topic];
-        if !to_latest {
-            model.queues[queue].replayed.extend(letters);
+        let mut finished = Vec::new();
+        if to_latest {
+            finished = model.positions();
+            finished.extend(model.queues[queue].returned.keys());
         }
-        let finished = if to_latest {
-            model.positions()
-        } else {
-            Vec::new()
-        };
         let body =
             json!({"topic": model.name, "to": if to_latest { "latest" } else { "earliest" }});
         let queue = &mut model.queues[queue];
@@ -436,10 +442,11 @@ impl Run {
                 &body,
             )
             .await?;
-        queue.jobs = finished
-            .into_iter()
-            .map(|position| (position, Job::Finished))
-            .collect();
+        queue.jobs.retain(|position, _| is_redriven(*position));
+        let finished = finished.into_iter();
+        queue
+            .jobs
+            .extend(finished.map(|position| (position, Job::Finished)));
         Ok(())
     }
 
@@ -500,4 +507,20 @@ impl Run {
         )
         .await
     }
+}
+
+/// Returns the partition, the offset and the publish time in the dead letter of a job. A redriven job
+/// keeps those of its original record.
+fn origin_of(record: &Expected, job: Position) -> [String; 3] {
+    if !is_redriven(job) {
+        return [
+            job.0.to_string(),
+            job.1.to_string(),
+            record.appended_ms.to_string(),
+        ];
+    }
+    ["partition", "offset", "published-ms"].map(|name| {
+        let header = record.http["headers"][format!("dead-letter-{name}")].as_str();
+        header.unwrap_or_default().to_owned()
+    })
 }

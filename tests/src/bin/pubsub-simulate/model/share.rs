@@ -5,7 +5,7 @@ use super::caller::until;
 use super::operation::{Action, Ending, Operation, Protocol, Verdict};
 use super::record::{Headers, Key, Payload, Sample};
 use super::run::{ATTEMPTS_MAX, Run, TOPICS};
-use super::state::Job;
+use super::state::{Job, Position, REDRIVEN};
 use anyhow::{Context, Result, ensure};
 use pubsub_core::kafka::Api;
 use pubsub_tests::kafka::request::{NOT_LEADER, Request};
@@ -220,11 +220,11 @@ impl Run {
 
         let model = &mut self.topics[topic];
         for (&(offset, count), record) in fetched.records.iter().zip(fetched.contents) {
-            let position = (0, usize::try_from(offset)?);
+            let position = position_at(offset)?;
             model
                 .deliver(queue, position, "", u64::try_from(count)?)
                 .with_context(|| format!("record {offset} was acquired"))?;
-            model.record(position).check_kafka(record)?;
+            model.job(queue, position).check_kafka(record)?;
         }
 
         if !self.was_calm {
@@ -241,7 +241,7 @@ impl Run {
                 acks: &acks,
                 ..opening
             };
-            let (position, attempt) = ((0, usize::try_from(offset)?), u64::try_from(count)?);
+            let (position, attempt) = (position_at(offset)?, u64::try_from(count)?);
             let response = match epoch % 2 {
                 0 => request.acknowledge(&mut kafka).await,
                 _ => request.send(&mut kafka).await,
@@ -298,4 +298,13 @@ impl Run {
         self.reach("a share consumer acknowledges a job", must_deliver);
         self.check_queue(topic, queue).await
     }
+}
+
+/// Returns the position of the job that a share consumer of partition 0 gets at `offset`.
+fn position_at(offset: i64) -> Result<Position> {
+    let offset = usize::try_from(offset)?;
+    Ok(match offset.checked_sub(1 << 62) {
+        Some(rest) => (REDRIVEN + (rest >> 52), rest % (1 << 52)),
+        None => (0, offset),
+    })
 }

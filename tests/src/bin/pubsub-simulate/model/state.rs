@@ -11,6 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A partition and an offset.
 pub(super) type Position = (usize, usize);
 
+/// A redriven job has the offset of its dead letter, and its partition plus this number.
+pub(super) const REDRIVEN: usize = 1_000_000;
+
+pub(super) fn is_redriven((partition, _): Position) -> bool {
+    partition >= REDRIVEN
+}
+
 #[derive(Clone, Default)]
 pub(super) struct Topic {
     pub(super) name: String,
@@ -65,10 +72,8 @@ pub(super) struct Queue {
     pub(super) redriven_jobs: BTreeSet<String>,
     /// The positions of the dead letters that were discarded.
     pub(super) discarded: BTreeSet<Position>,
-    /// The position of each redriven copy, with that of its dead letter.
-    pub(super) copies: BTreeMap<Position, Position>,
-    /// The dead letters that existed when the queue was last reset to the earliest offset.
-    pub(super) replayed: BTreeSet<Position>,
+    /// The record of each redriven job, by the job's position.
+    pub(super) returned: BTreeMap<Position, Expected>,
     /// The settings `rate_limit` and `backoff_jitter_percent`.
     pub(super) pacing: [u32; 2],
     pub(super) fair: bool,
@@ -140,12 +145,24 @@ impl Queue {
             .into_iter()
             .for_each(|position| self.set(position, Job::Finished));
         self.jobs.clear();
+        self.returned.clear();
     }
 }
 
 impl Topic {
     pub(super) fn record(&self, (partition, offset): Position) -> &Expected {
         &self.partitions[partition].records[offset]
+    }
+
+    /// Returns the record of a job, which for a redriven one is its dead letter.
+    pub(super) fn job(&self, queue: usize, position: Position) -> &Expected {
+        let returned = self.queues[queue].returned.get(&position);
+        returned.unwrap_or_else(|| self.record(position))
+    }
+
+    /// Returns whether a job's record was deleted. Those of redriven jobs never are.
+    pub(super) fn is_deleted(&self, position: Position) -> bool {
+        !is_redriven(position) && position.1 < self.partitions[position.0].start
     }
 
     /// Returns the partition and offset of every record that is visible to readers and has not been
@@ -185,8 +202,8 @@ impl Topic {
         hash % self.partitions.len()
     }
 
-    /// Returns which of `partitions` partitions receives the dead letter or the redriven copy of
-    /// `record`, which failed in partition `origin`.
+    /// Returns which of `partitions` partitions receives the dead letter of `record`, which failed
+    /// in partition `origin`.
     pub(super) fn partition_of_copy(
         &self,
         record: &Expected,
@@ -210,13 +227,9 @@ impl Topic {
         }
     }
 
-    /// Returns whether a queue may skip a job. Compaction may have removed it. Or it is a redriven
-    /// copy of a job that a reset replays, and the outcome depends on when the queue next scanned.
+    /// Returns whether a queue may skip a job, because compaction may have removed it.
     pub(super) fn may_skip(&self, queue: usize, position: Position) -> bool {
-        let queue = &self.queues[queue];
-        let letter = queue.copies.get(&position);
-        let is_replayed = letter.is_some_and(|letter| queue.replayed.contains(letter));
-        self.record(position).removable || (is_replayed && !queue.jobs.contains_key(&position))
+        self.job(queue, position).removable
     }
 
     /// Returns the position of the visible record that the index `pick` selects, modulo the number
@@ -297,8 +310,8 @@ impl Topic {
         Ok(())
     }
 
-    /// Returns the jobs that a queue has not finished. Excludes records that were redriven for
-    /// another group, because a redriven record is a job only for the group in which it failed.
+    /// Returns the jobs that a queue has not finished. Excludes the dead letters of another group
+    /// that were published to the topic again.
     pub(super) fn unfinished(&self, queue: usize) -> Vec<Position> {
         let Queue { group, jobs, .. } = &self.queues[queue];
         let is_foreign = |(topic, owner): (&str, &str)| topic == self.name && owner != group;
@@ -307,14 +320,33 @@ impl Topic {
             jobs.get(position) != Some(&Job::Finished)
                 && !self.record(*position).failed_in().is_some_and(is_foreign)
         });
+        positions.extend(self.unfinished_redriven(queue));
         positions
+    }
+
+    fn unfinished_redriven(&self, queue: usize) -> impl Iterator<Item = Position> {
+        let Queue { jobs, returned, .. } = &self.queues[queue];
+        let positions = returned.keys().copied();
+        positions.filter(|position| jobs.get(position) != Some(&Job::Finished))
+    }
+
+    /// Returns a job in flight with the same key as the one at `position`, if either is redriven.
+    /// Their order depends on timestamps, but they never run side by side.
+    fn rival(&self, queue: usize, position: Position) -> Option<Position> {
+        let key = self.job(queue, position).kafka.key.as_ref()?;
+        self.queues[queue].in_flight().into_iter().find(|other| {
+            *other != position
+                && (is_redriven(position) || is_redriven(*other))
+                && self.job(queue, *other).kafka.key.as_ref() == Some(key)
+        })
     }
 
     /// Returns the unfinished jobs that have the same key as the job at `position` and were
     /// published before it.
     fn predecessors(&self, queue: usize, position: Position) -> Vec<Position> {
-        let job = self.record(position);
+        let job = self.job(queue, position);
         let mut positions = self.unfinished(queue);
+        positions.retain(|other| !is_redriven(position) && !is_redriven(*other));
         positions.retain(|other| {
             let other = self.record(*other);
             job.kafka.key.is_some()
@@ -324,12 +356,13 @@ impl Topic {
         positions
     }
 
-    /// Returns whether an older job with the same key is in flight.
+    /// Returns whether an older or a redriven job with the same key is in flight.
     pub(super) fn is_blocked(&self, queue: usize, position: Position) -> bool {
         let in_flight = self.queues[queue].in_flight();
         self.predecessors(queue, position)
             .iter()
             .any(|other| in_flight.contains(other))
+            || self.rival(queue, position).is_some()
     }
 
     /// Returns whether the next `/take` request for this queue must return at least one job.
@@ -371,6 +404,12 @@ impl Topic {
             attempt == expected,
             "its attempt is {attempt}, not {expected}"
         );
+        if let Some(other) = self.rival(queue, position) {
+            ensure!(
+                self.may_skip(queue, other),
+                "{other:?} has the same key and is in flight"
+            );
+        }
         for earlier in self.predecessors(queue, position) {
             ensure!(
                 self.may_skip(queue, earlier),
@@ -409,7 +448,8 @@ impl Topic {
                 .filter(|offset| has_jobs && is_open(offset))
                 .count()
         });
-        (least.count(), greatest.sum())
+        let redriven = self.unfinished_redriven(queue).count();
+        (least.count(), greatest.sum::<usize>() + redriven)
     }
 }
 

@@ -18,7 +18,7 @@ impl Topic {
             WaitingFor::Retries
         } else if any(Queue::holds_back) {
             WaitingFor::Keys
-        } else if any(|queue| !queue.at_end) {
+        } else if any(|queue| !queue.at_end && !queue.is_exhausted()) {
             WaitingFor::Unknown
         } else if any(Queue::is_out) {
             WaitingFor::Workers

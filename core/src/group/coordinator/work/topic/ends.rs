@@ -110,6 +110,7 @@ impl Topic {
                     dead_letters: DeadLetterMode::All,
                     dead_letters_of: vec![],
                     purpose: Purpose::Check(check),
+                    redriven_to: None,
                 }));
             }
         }
