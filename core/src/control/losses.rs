@@ -34,7 +34,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::control::fixture::{self, b, done, wish, without};
-    use crate::control::{Command, policy};
+    use crate::control::{Command, elect, policy};
     use crate::ids::ControllerEpoch;
     use crate::loss::Losses;
     use crate::rules::Rules;
@@ -47,9 +47,14 @@ mod tests {
         done(&image, &[fixture::add_topic("a", 1, &[1, 2])])
     }
 
-    fn elected_uncleanly(image: &Image) -> Image {
+    /// Leaves alive only the replica that is out of sync.
+    fn without_leader(image: &Image) -> Image {
         let image = without(&without(image, &[2]), &[1]);
-        let image = done(&image, &[policy::unfence(&image, b(2)).unwrap()]);
+        done(&image, &[policy::unfence(&image, b(2)).unwrap()])
+    }
+
+    fn elected_uncleanly(image: &Image) -> Image {
+        let image = without_leader(image);
         let elect = Command::Elect {
             name: "a".try_into().unwrap(),
             partition: None,
@@ -81,6 +86,18 @@ mod tests {
         assert_eq!(losses_of(&recorded).end_since(elected.at.version), Some(7));
         assert_eq!(recorded.last_loss, recorded.at.version);
         assert_eq!(losses_of(&reported(&recorded, 3)), losses_of(&recorded));
+    }
+
+    #[test]
+    fn an_election_by_the_topics_setting_suspects_a_loss() {
+        let image = without_leader(&with_topic(Feature::Release0_6.level()));
+        let (id, topic) = image.topics.first_key_value().unwrap();
+        let mut config = topic.config.clone();
+        config.unclean_election = true;
+        let image = done(&image, &[Op::SetTopicConfig { id: *id, config }]);
+
+        let elected = done(&image, &elect::by_setting(&image, &[b(1)].into()));
+        assert!(losses_of(&elected).is_suspected());
     }
 
     #[test]

@@ -8,6 +8,7 @@ use pubsub_tests::cluster::shared::alone;
 use pubsub_tests::cluster::topic::Topic;
 use pubsub_tests::cluster::{Cluster, Settings, ids_of};
 use pubsub_tests::http::{Answer, Content, Http, items};
+use pubsub_tests::sse::EventStream;
 use serde_json::{Value, json};
 use std::ops::Range;
 use std::sync::Arc;
@@ -237,6 +238,31 @@ async fn running_consumers_go_back_to_the_loss() {
         assert_eq!(read_until(consumer, KEPT.end).await, NEW.count());
         consumer.commit().await.unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_event_id_from_before_the_loss_confirms_no_new_record() {
+    let _alone = alone().await;
+    let site = Site::start().await;
+    let query = "stream?group_id=g&consumer_id=c&from=earliest";
+    let url = site.topic.url(VIA, query);
+    let mut stream = EventStream::open(&url, "").await.unwrap();
+    let mut id = String::new();
+    for _ in KEPT.chain(LOST) {
+        id = stream.next_of("record", DEADLINE).await.unwrap().id;
+    }
+    drop(stream);
+
+    site.lose_end().await;
+
+    let mut resumed = EventStream::open(&url, &id).await.unwrap();
+    let mut number = 0;
+    while KEPT.contains(&number) {
+        let event = resumed.next_of("record", DEADLINE).await.unwrap();
+        number = event.data["value"].as_u64().unwrap();
+    }
+    assert_eq!(number, NEW.start);
+    assert!(site.progress("g").await.0.as_i64() <= Some(4));
 }
 
 #[tokio::test(flavor = "multi_thread")]
