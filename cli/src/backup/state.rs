@@ -5,7 +5,7 @@ use super::BackupArgs;
 use super::delayed::collect;
 use super::destination::Destination;
 use super::format::{
-    is_extended_grant, is_extended_progress, is_extended_tenant, is_extended_topic,
+    is_extended_grant, is_extended_progress, is_extended_tenant, is_extended_topic, needs_level_11,
 };
 use super::manifest::{Manifest, SavedTopic};
 use super::outage::Outage;
@@ -64,13 +64,18 @@ pub(super) async fn save<'a>(
 
     let mut is_extended = false;
     let mut has_parts = false;
+    let mut has_redriven_jobs = false;
     for topic in &mut manifest.topics {
         let all = progress.remove(&topic.name).unwrap_or_default();
         is_extended |= is_extended_topic(&topic.config) || all.iter().any(is_extended_progress);
         has_parts |= all.iter().any(|entry| entry.part > 0);
+        has_redriven_jobs |= all.iter().any(Progress::has_redriven_jobs);
         topic.progress = to.write_lines(topic.file("progress.jsonl"), all).await?;
     }
-    if has_parts {
+    // The topics may have been added above, after the version was first chosen.
+    if has_redriven_jobs || manifest.topics.iter().any(|it| needs_level_11(&it.config)) {
+        manifest.extend_format_for_level_11();
+    } else if has_parts {
         manifest.extend_format_for_queues();
     } else if is_extended {
         manifest.extend_format();

@@ -675,7 +675,7 @@ mod tests {
     #[test]
     fn envelopes_keep_their_form_between_brokers() {
         let reader = serde_json::to_string(&crate::ids::Reader::Anonymous).unwrap();
-        let topic = serde_json::to_string(&TopicId(Uuid::nil())).unwrap();
+        let topic = serde_json::to_string(&TopicId(uuid::Uuid::nil())).unwrap();
         let common = format!(r#""reader":{reader},"consumer":null,"topic":{topic}"#);
         for json in [
             format!(

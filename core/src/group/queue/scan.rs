@@ -305,6 +305,7 @@ impl Queue {
 
     /// Finishes the jobs before `start`, whose records have been deleted from the log.
     pub(in crate::group) fn lose_before(&mut self, start: Offset) {
+        let start = self.redriven_end().map_or(start, |end| start.min(end));
         if self.begun {
             let finished = self
                 .done

@@ -14,12 +14,6 @@ impl Ledger {
                 !marks.is_empty()
             });
         }
-
-        // Finishing that step would mark the lost offsets again.
-        ledger.intent.take_if(|step| {
-            let last = step.spans.iter().map(|(_, end, _)| *end).max();
-            end_of(step.partition).is_some_and(|end| last > Some(end))
-        });
         ledger
     }
 }

@@ -306,6 +306,23 @@ fn cancelling_affects_only_dead_letters_that_were_redriven() {
 }
 
 #[test]
+fn jobs_follow_a_dead_letter_topic_that_loses_its_end() {
+    let mut site = Site::new();
+    site.redrive(&[4, 6, 8]);
+    let letters = TopicPartition {
+        topic: DEAD,
+        partition: PARTITION,
+    };
+    site.groups.work.rewind(&[(letters, 6)].into());
+    site.step(Input::Tick);
+
+    site.fail_over();
+    assert_eq!(site.unfinished(), 1);
+    site.redrive(&[7]);
+    assert_eq!(site.process(2), [(job(4), 1), (job(7), 1)]);
+}
+
+#[test]
 fn another_dead_letter_topic_must_wait_for_the_jobs_of_the_first() {
     let other = TopicId(Uuid::from_u128(3));
     let mut site = Site::new();

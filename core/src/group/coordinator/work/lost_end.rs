@@ -2,6 +2,7 @@
 
 use super::Work;
 use crate::group::coordinator::losses::LostEnds;
+use crate::group::redrive::letter_partition;
 use crate::ids::TopicPartition;
 
 impl Work {
@@ -9,8 +10,8 @@ impl Work {
         for (id, topic) in &mut self.topics {
             for (partition, queue) in &mut topic.queues {
                 let place = TopicPartition {
-                    topic: id.topic,
-                    partition: *partition,
+                    topic: queue.letter_topic().unwrap_or(id.topic),
+                    partition: letter_partition(*partition).unwrap_or(*partition),
                 };
                 let Some(end) = ends.get(&place) else {
                     continue;
