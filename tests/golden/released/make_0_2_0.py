@@ -33,6 +33,7 @@ from pathlib import Path
 from typing import Any
 
 from confluent_kafka import Consumer, Producer, TopicPartition
+
 from make import KEY, PRODUCER, free_port, keep
 
 COMMIT = "6317a83"
@@ -56,9 +57,9 @@ TOPICS: dict[str, dict[str, Any]] = {
     "zstd": {"compression": "zstd"},
     "counted": {},
     "trimmed": {"retention_bytes": 1},
-    "compacted": {"compact": True},
+    "compacted": {},
     "kafka": {},
-    "kafka-compacted": {"compact": True},
+    "kafka-compacted": {},
     "jobs": {},
     "reminders": {},
 }
@@ -183,6 +184,12 @@ def ack(broker: Broker, group: str, **verdicts: Json) -> Json:
     return broker.do("POST /ack", {"topic": "jobs", "group_id": group, **verdicts})
 
 
+def compact(broker: Broker, topic: str, remaining: list[int]) -> None:
+    """Turn compaction on once a topic is filled. After an earlier pass, the rest might be too little for another."""
+    broker.do(f"PATCH /admin/topics/{topic}", {"compact": True})
+    wait("the log is compacted", lambda: offsets(broker, topic) == remaining)
+
+
 def fill_logs(broker: Broker) -> None:
     for name, settings in {**TOPICS, "deleted": {}}.items():
         broker.do("POST /admin/topics?wait=ready", {"name": name, "replication_factor": 1, **settings})
@@ -211,7 +218,7 @@ def fill_logs(broker: Broker) -> None:
     for number in range(8):
         publish(broker, "compacted", [{"key": "last", "value": number}])
     wait("the log is trimmed", lambda: offsets(broker, "trimmed") == [4])
-    wait("the log is compacted", lambda: offsets(broker, "compacted") == [2, 5, 6, 7, 15])
+    compact(broker, "compacted", [2, 5, 6, 7, 15])
 
 
 def fill_from_kafka(broker: Broker) -> None:
@@ -233,7 +240,7 @@ def fill_from_kafka(broker: Broker) -> None:
             producer.produce("kafka-compacted", f"{keys} " * 30, key, timestamp=CLOCK_MS)
         assert producer.flush(30) == 0
     assert len(offsets(broker, "kafka")) == len(CODECS) * (len(values) + 1)
-    wait("the log is compacted", lambda: offsets(broker, "kafka-compacted") == [0, 3, 4, 5, 13])
+    compact(broker, "kafka-compacted", [0, 3, 4, 5, 13])
     settings = {"group.id": "kafka-readers", "auto.offset.reset": "earliest", "enable.auto.commit": False}
     with closing(Consumer(broker.kafka_settings | settings)) as consumer:
         consumer.subscribe(["kafka"])
@@ -433,15 +440,19 @@ def write(program: str, name: str, environment: dict[str, str], scratch: Path) -
     (OUTPUT / f"{name}.json").write_text("[\n" + ",\n".join(starts) + "\n]\n")
 
 
-def copy_sources(commit: str, output: Path) -> None:
-    def released(path: str) -> str:
-        return subprocess.check_output(["git", "-C", HERE, "show", f"{commit}:{path}"], text=True)
+def released_file(commit: str, path: str) -> str:
+    return subprocess.check_output(["git", "-C", HERE, "show", f"{commit}:{path}"], text=True)
 
-    (output / "openapi.json").write_text(released("tests/golden/openapi.json"))
+
+def copy_description(commit: str, output: Path) -> None:
+    (output / "openapi.json").write_text(released_file(commit, "tests/golden/openapi.json"))
+
+
+def copy_rust_programs(commit: str, output: Path) -> None:
     (output / "rust").mkdir()
     for name in ("publish", "consume"):
-        (output / f"rust/example_{name}.rs").write_text(released(f"client/examples/{name}.rs"))
-    guide = re.findall(r"```rust\n(.*?)```", released("docs/guides/rust.md"), re.DOTALL)
+        (output / f"rust/example_{name}.rs").write_text(released_file(commit, f"client/examples/{name}.rs"))
+    guide = re.findall(r"```rust\n(.*?)```", released_file(commit, "docs/guides/rust.md"), re.DOTALL)
     for name, source in zip(("publish", "consume", "work"), guide, strict=True):
         (output / f"rust/guide_{name}.rs").write_text(source)
 
@@ -449,7 +460,8 @@ def copy_sources(commit: str, output: Path) -> None:
 def main(program: str) -> None:
     shutil.rmtree(OUTPUT, ignore_errors=True)
     OUTPUT.mkdir()
-    copy_sources(COMMIT, OUTPUT)
+    copy_description(COMMIT, OUTPUT)
+    copy_rust_programs(COMMIT, OUTPUT)
     with tempfile.TemporaryDirectory() as scratch:
         write(program, "plain", {}, Path(scratch))
         write(program, "encrypted", {"PUBSUB_STORAGE_KEY": KEY}, Path(scratch))

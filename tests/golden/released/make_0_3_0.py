@@ -23,12 +23,13 @@ import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import boto3
-import make_0_2_0 as base
 from confluent_kafka import Consumer, Producer, TopicPartition
+
+import make_0_2_0 as base
 from make import KEY, free_port, keep
 from make_0_2_0 import (
     CLOCK_MS,
@@ -69,6 +70,12 @@ class Release:
     stored: Callable[[Broker], list[Json]] = lambda _: []
     #: Requests about what only a data directory has.
     continued: Callable[[Broker], list[Json]] = lambda _: []
+    #: Requests that change data, for a data directory and for a restored backup.
+    used: Callable[[Broker], list[Json]] = lambda _: []
+    #: Variables of every broker.
+    environment: dict[str, str] = field(default_factory=dict)
+    #: Whether the examples of its Rust client are kept.
+    has_rust_programs: bool = True
 
 
 def deduplicated(broker: Broker, key: str, value: str = "once") -> Json:
@@ -260,7 +267,8 @@ def record_starts(
 ) -> None:
     def first(broker: Broker) -> list[Json]:
         found = base.stored(broker) + stored(broker) + release.stored(broker)
-        return found + base.continued(broker, receipt) + continued(broker) + release.continued(broker)
+        found += base.continued(broker, receipt) + continued(broker) + release.continued(broker)
+        return found + release.used(broker)
 
     data = shutil.copytree(release.output / name, scratch / f"{name}.replayed")
     starts = []
@@ -277,21 +285,24 @@ def record_starts(
 
 
 def record_restore(release: Release, program: str, scratch: Path) -> None:
-    with running(program, scratch / "restored", CLOCK_MS + 600_000, {}) as broker:
+    with running(program, scratch / "restored", CLOCK_MS + 600_000, release.environment) as broker:
         subprocess.run([program, "restore", release.output / "backup", "--quiet", "--brokers", broker.url], check=True)
         found = [*base.restored(broker), *stored(broker), *release.stored(broker), broker.do("GET /admin/grants")]
-        found.append(base.take(broker, "mailers", 10))
+        found += [base.take(broker, "mailers", 10), *release.used(broker)]
     (release.output / "backup.json").write_text(base.lines(found) + "\n")
 
 
 def main(release: Release, program: str) -> None:
     shutil.rmtree(release.output, ignore_errors=True)
     release.output.mkdir()
-    base.copy_sources(release.commit, release.output)
+    base.copy_description(release.commit, release.output)
+    if release.has_rust_programs:
+        base.copy_rust_programs(release.commit, release.output)
 
     with tempfile.TemporaryDirectory() as directory, s3_server(Path(directory)) as endpoint:
         scratch = Path(directory)
-        for name, environment in [("plain", {}), ("encrypted", {"PUBSUB_STORAGE_KEY": KEY})]:
+        for name, key in [("plain", {}), ("encrypted", {"PUBSUB_STORAGE_KEY": KEY})]:
+            environment = release.environment | key
             receipt = write_volume(release, program, name, environment, scratch, endpoint)
             record_starts(release, program, name, environment, scratch, receipt)
         download_bucket(release, endpoint)

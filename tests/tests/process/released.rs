@@ -5,5 +5,6 @@ mod backup;
 mod description;
 mod exchanges;
 mod rust_client;
+mod three_brokers;
 mod version;
 mod volume;

@@ -1,6 +1,8 @@
 //! The current program restores backups that released versions wrote.
 
-use super::exchanges::{KEY, clock_offset_ms, files, fixture, list, replay_http, single_broker};
+use super::exchanges::{
+    KEY, clock_offset_ms, files, fixture, list, replay, replay_http, single_broker,
+};
 use anyhow::ensure;
 use object_store::ObjectStoreExt;
 use object_store::aws::AmazonS3Builder;
@@ -9,6 +11,7 @@ use pubsub_tests::cluster::process::binary;
 use pubsub_tests::cluster::{Cluster, Settings};
 use pubsub_tests::http::Http;
 use pubsub_tests::s3::{BUCKET, KEY_ID, SECRET_KEY, Server};
+use pubsub_tests::sqs;
 use serde_json::{Value, json};
 use std::process::Stdio;
 use std::time::Duration;
@@ -75,25 +78,30 @@ async fn a_backup_of_0_2_0_is_restored_with_its_offsets_timestamps_and_groups() 
     replay_http(&cluster, exchanges.iter().find(reads_it).unwrap()).await;
 }
 
-/// Restores a backup that `version` wrote. The broker's clock is set back to the time at which
-/// the backup was recorded, so that the backup's delayed records are still pending.
-async fn restores_as_the_release_did(version: &str, source: &str, environment: &[(&str, &str)]) {
-    let clock = (
-        "PUBSUB_TEST_WALL_OFFSET_MS".to_owned(),
-        clock_offset_ms(&list(&format!("{version}/plain.json"))[0]),
-    );
-    let settings = Settings {
+/// Starts a broker for the backups that `version` wrote. Its clock is set back to the time at which
+/// they were recorded, so that their delayed records are still pending.
+async fn broker_for(version: &str) -> Cluster {
+    let offset_ms = clock_offset_ms(&list(&format!("{version}/plain.json"))[0]);
+    let mut environment = vec![("PUBSUB_TEST_WALL_OFFSET_MS".to_owned(), offset_ms)];
+    environment.extend(sqs::ENVIRONMENT.map(|(name, value)| (name.to_owned(), value.to_owned())));
+
+    Cluster::ready(Settings {
         brokers: 1,
         voters: vec![1],
-        environment: vec![clock],
+        kafka: true,
+        environment,
         ..Settings::default()
-    };
-    let cluster = Cluster::ready(settings).await;
+    })
+    .await
+}
+
+async fn restores_as_the_release_did(version: &str, source: &str, environment: &[(&str, &str)]) {
+    let cluster = broker_for(version).await;
 
     restore(&cluster, source, environment).await;
 
     for then in &list(&format!("{version}/backup.json")) {
-        replay_http(&cluster, then).await;
+        replay(&cluster, then).await;
     }
 }
 
@@ -108,6 +116,29 @@ async fn a_backup_of_0_4_0_is_restored_with_its_selectors_and_job_states() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_backup_of_0_5_0_is_restored_with_its_partitioners_value_formats_and_redriven_copies() {
+    restores_as_the_release_did("0.5.0", fixture("0.5.0/backup").to_str().unwrap(), &[]).await;
+}
+
+/// In Kubernetes, the operator creates the topics before the restore, with today's defaults.
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_and_values_of_0_5_0_keep_their_meaning_in_topics_that_were_created_first() {
+    let cluster = broker_for("0.5.0").await;
+    let url = format!("{}/admin/topics?wait=ready", cluster.url(1));
+    for (name, partitions) in [("keyed", 6), ("awkward", 1)] {
+        let topic = json!({"name": name, "partitions": partitions});
+        let created = Http::new().post_json(&url, &topic).await.unwrap();
+        created.expect(200);
+    }
+
+    restore(&cluster, fixture("0.5.0/backup").to_str().unwrap(), &[]).await;
+
+    for then in &list("0.5.0/backup.json") {
+        replay(&cluster, then).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn incremental_backups_of_0_3_0_are_restored_from_a_bucket_with_and_without_encryption() {
     restores_from_a_bucket("0.3.0").await;
 }
@@ -115,6 +146,11 @@ async fn incremental_backups_of_0_3_0_are_restored_from_a_bucket_with_and_withou
 #[tokio::test(flavor = "multi_thread")]
 async fn incremental_backups_of_0_4_0_are_restored_from_a_bucket_with_and_without_encryption() {
     restores_from_a_bucket("0.4.0").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn incremental_backups_of_0_5_0_are_restored_from_a_bucket_with_and_without_encryption() {
+    restores_from_a_bucket("0.5.0").await;
 }
 
 async fn restores_from_a_bucket(version: &str) {

@@ -130,6 +130,7 @@ fn the_api_offers_what_the_released_one_did_and_asks_for_no_more() {
         "released/0.2.0/openapi.json",
         "released/0.3.0/openapi.json",
         "released/0.4.0/openapi.json",
+        "released/0.5.0/openapi.json",
     ] {
         let broken = broken(&document(released), &document("openapi.json"));
         assert!(

@@ -45,6 +45,19 @@ pub(super) fn files(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
+/// Kills a broker, and replaces its data directory with a copy of the fixture `name`.
+pub(super) fn replace_volume(cluster: &Cluster, id: u32, name: &str) {
+    cluster.kill9(id);
+    cluster.wipe(id);
+
+    let data = cluster.place(id).data;
+    for file in files(&fixture(name)) {
+        let copy = data.join(&file);
+        std::fs::create_dir_all(copy.parent().unwrap()).unwrap();
+        std::fs::copy(fixture(name).join(file), copy).unwrap();
+    }
+}
+
 /// Returns the value of `PUBSUB_TEST_WALL_OFFSET_MS` that sets a broker's clock back to
 /// `start["clock_ms"]`. That is the time that the fixture recorded for one start of the released
 /// broker.
@@ -90,8 +103,21 @@ fn missing(then: &Value, now: &Value, at: &str) -> Vec<String> {
     }
 }
 
-/// Asserts that the response to an HTTP request has everything that the recorded one had.
+/// Replays a request of either protocol at broker 1.
+pub(super) async fn replay(cluster: &Cluster, then: &Value) {
+    if then["kafka"].is_null() {
+        replay_http(cluster, then).await;
+    } else {
+        replay_kafka(cluster.place(1).kafka, then).await;
+    }
+}
+
 pub(super) async fn replay_http(cluster: &Cluster, then: &Value) {
+    replay_http_at(&cluster.url(1), then).await;
+}
+
+/// Asserts that the response to an HTTP request has everything that the recorded one had.
+pub(super) async fn replay_http_at(broker_url: &str, then: &Value) {
     let (method, path) = then["request"].as_str().unwrap().split_once(' ').unwrap();
     let mut content = if then["body"].is_null() {
         Content::default()
@@ -99,9 +125,11 @@ pub(super) async fn replay_http(cluster: &Cluster, then: &Value) {
         Content::json(then["body"].to_string())
     };
     for (name, value) in then["headers"].as_object().unwrap() {
+        let defaults = &mut content.headers;
+        defaults.retain(|(default, _)| !default.eq_ignore_ascii_case(name));
         content = content.with(name, value.as_str().unwrap());
     }
-    let url = format!("{}{path}", cluster.url(1));
+    let url = format!("{broker_url}{path}");
     let now = Http::new()
         .try_send(method, &url, content, scaled(TIMEOUT))
         .await
@@ -131,7 +159,7 @@ pub(super) async fn replay_http(cluster: &Cluster, then: &Value) {
 }
 
 /// Asserts that the response to a Kafka request has the same bytes as the recorded one.
-pub(super) async fn replay_kafka(address: SocketAddr, then: &Value) {
+async fn replay_kafka(address: SocketAddr, then: &Value) {
     let request = STANDARD.decode(then["request"].as_str().unwrap()).unwrap();
     let exchange = async {
         let mut connection = TcpStream::connect(address).await.unwrap();

@@ -2,10 +2,10 @@
 //! in them.
 
 use super::exchanges::{
-    KEY, clock_offset_ms, files, fixture, list, replay_http, replay_kafka, single_broker,
+    KEY, clock_offset_ms, files, fixture, list, replace_volume, replay, replay_http, single_broker,
 };
+use pubsub_tests::cluster::Cluster;
 use pubsub_tests::cluster::await_condition::{eventually, scaled};
-use pubsub_tests::cluster::{Cluster, ports};
 use pubsub_tests::http::Http;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -15,14 +15,7 @@ use tokio::net::TcpListener;
 /// `name`, which a released version wrote.
 async fn stopped_on(name: &str) -> Cluster {
     let cluster = single_broker().await;
-    cluster.kill9(1);
-    cluster.wipe(1);
-    let data = cluster.place(1).data;
-    for file in files(&fixture(name)) {
-        let copy = data.join(&file);
-        std::fs::create_dir_all(copy.parent().unwrap()).unwrap();
-        std::fs::copy(fixture(name).join(file), copy).unwrap();
-    }
+    replace_volume(&cluster, 1, name);
     cluster
 }
 
@@ -43,7 +36,7 @@ async fn finds_everything(name: &str, key: &str) {
 /// its clock set to the recorded time, so the result does not depend on today's date.
 async fn behaves_as_the_release_did(name: &str) {
     let cluster = stopped_on(name).await;
-    let kafka = ports::free();
+    let kafka = cluster.place(1).kafka;
     for start in &list(&format!("{name}.json")) {
         let offset_ms = clock_offset_ms(start);
         let port = kafka.port().to_string();
@@ -58,11 +51,7 @@ async fn behaves_as_the_release_did(name: &str) {
         cluster.start_broker(1);
         cluster.wait_ready().await;
         for then in start["exchanges"].as_array().unwrap() {
-            if then["kafka"].is_null() {
-                replay_http(&cluster, then).await;
-            } else {
-                replay_kafka(kafka, then).await;
-            }
+            replay(&cluster, then).await;
         }
         assert!(cluster.sigterm(1).await.unwrap().success());
     }
@@ -106,6 +95,16 @@ async fn selectors_job_states_and_mirrors_of_0_4_0_continue() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_same_holds_for_an_encrypted_data_directory_of_0_4_0_after_a_crash() {
     behaves_as_the_release_did("0.4.0/encrypted").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn partitions_values_redriven_copies_and_sqs_queues_of_0_5_0_continue() {
+    behaves_as_the_release_did("0.5.0/plain").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_same_holds_for_an_encrypted_data_directory_of_0_5_0_after_a_crash() {
+    behaves_as_the_release_did("0.5.0/encrypted").await;
 }
 
 /// Imitates the peer listener of a 0.2.0 broker that has no cluster secret. It accepts the
