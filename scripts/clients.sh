@@ -3,8 +3,8 @@
 # against a cluster of real brokers; then the scenarios that all clients share, and Kafka clients. Packages come from wherever pip and
 # npm are configured to get them.
 #
-# `scripts/clients.sh compatibility` instead tests the clients of the last release and of 0.3.0 against these brokers, and these
-# clients against the brokers of those releases.
+# `scripts/clients.sh compatibility` instead tests the clients of the last release against these brokers, and these clients against
+# the brokers of that release.
 set -euo pipefail
 
 root=$(cd "$(dirname "$0")/.." && pwd)
@@ -141,21 +141,21 @@ javascript_against_brokers() {
     counted node_test tests/{applications,cluster,documents,groups,stream,work}.test.js
 }
 
-# Takes a release's commit, its program or nothing to build it, and `old` if it lacks the features of 0.4.0.
 compatibility() {
-    local commit=$1 old=${3:-} current=$PUBSUB_PROGRAM place=$place released
+    local current=$PUBSUB_PROGRAM place=$place commit released
     local -x PUBSUB_ROOT=$root
-    released=$(PUBSUB_RELEASED_PROGRAM=$2 "$root/scripts/released.sh" "$commit")
+    commit=$(sed -n 's/^last_release=//p' "$root/scripts/released.sh")
+    released=$("$root/scripts/released.sh")
 
-    printf '== these clients, brokers of %s\n' "$("$released" --version)"
+    printf '== these clients, brokers of the last release\n'
     together install_python install_javascript
-    PUBSUB_PROGRAM=$released PUBSUB_OLD_BROKERS=$old together python_against_brokers javascript_against_brokers
+    PUBSUB_PROGRAM=$released together python_against_brokers javascript_against_brokers
     PUBSUB_PROGRAM=$released PUBSUB_CLI=$current PUBSUB_RUST_DRIVER=$(dirname "$current")/pubsub-scenario-driver \
-        counted pytest_in "$root/clients/scenarios" test_scenarios.py -k "${old:+not selector}"
+        counted pytest_in "$root/clients/scenarios" test_scenarios.py
 
-    printf '== clients of %s, these brokers\n' "$("$released" --version)"
+    printf '== clients of the last release, these brokers\n'
     # The released CLI stands for the released Rust client, which it is built on.
-    PUBSUB_CLI=$released counted pytest_in "$root/clients/scenarios" test_scenarios.py -k "cli]${old:+ and not selector}"
+    PUBSUB_CLI=$released counted pytest_in "$root/clients/scenarios" test_scenarios.py -k 'cli]'
     mkdir "$work/$commit"
     git -C "$root" archive "$commit" clients | tar -x -C "$work/$commit"
     PUBSUB_ROOT=$work/$commit place=$place/released
@@ -165,8 +165,7 @@ compatibility() {
 }
 
 if [ "$mode" = compatibility ]; then
-    compatibility "$(sed -n 's/^last_release=//p' "$root/scripts/released.sh")" "${PUBSUB_RELEASED_PROGRAM:-}"
-    compatibility "$(sed -n 's/^release_0_3_0=//p' "$root/scripts/upgrade-test.sh")" "${PUBSUB_OLDER_PROGRAM:-}" old
+    compatibility
 else
     together install_python install_javascript
     together test_python test_javascript

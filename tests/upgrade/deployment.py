@@ -18,6 +18,8 @@ from cluster import eventually, free_port, program
 
 RELEASED = os.path.abspath(os.environ["PUBSUB_RELEASED_PROGRAM"])
 CURRENT = os.path.abspath(program())
+#: The highest feature levels of the two programs.
+RELEASED_LEVEL, CURRENT_LEVEL = 10, 11
 BROKERS = (1, 2, 3)
 SECRET = "loopback-cluster-secret-for-tests-only"
 #: Multiplies the brokers' timeouts, for a busy machine.
@@ -25,24 +27,23 @@ SCALE = int(os.environ.get("PUBSUB_TIMEOUT_SCALE") or 1)
 DEADLINE = 90.0 * SCALE
 
 
-def run(path: str, *arguments: str) -> str:
+def run(path: str, *arguments: str, **variables: str) -> str:
     """Return the output of a command of one of the two programs."""
-    environment = {"PUBSUB_CLUSTER_SECRET": SECRET}
+    environment = {"PUBSUB_CLUSTER_SECRET": SECRET, **variables}
     return subprocess.check_output([path, *arguments], env=environment, text=True, timeout=DEADLINE).strip()
 
 
 class Deployment:
     """The processes, and an HTTP client for them. They exit when this process does, with their standard input."""
 
-    def __init__(self, directory: Path, issuer: str = RELEASED) -> None:
+    def __init__(self, directory: Path, has_kafka: bool = True) -> None:
         self.directory = directory
-        #: Further variables for the brokers that start from now on.
-        self.settings: dict[str, object] = {}
+        self.has_kafka = has_kafka
         #: Periods in which leaders were changed on purpose, in seconds since 1970.
         self.disruptions: list[tuple[float, float]] = []
-        #: Token and ticket are issued by a released program, and must stay valid.
-        self.credentials = json.loads(run(issuer, "token", "new", "--output", "json"))
-        self._ticket = run(issuer, "token", "--for", "8h")
+        #: The ticket is issued by the released program, and must stay valid.
+        self._ticket = run(RELEASED, "token", "--for", "8h")
+        self._token = self._ticket
         self._discovery_port = free_port()
         self._ports = {broker: [free_port() for _ in range(4)] for broker in BROKERS}
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
@@ -86,14 +87,16 @@ class Deployment:
             "BROKER_ID": broker,
             "BROKER_HTTP_PORT": http,
             "ELECTION_PORT": peer,
-            "PUBSUB_KAFKA_PORT": kafka,
-            "PUBSUB_KAFKA_OUTSIDE_PORT": outside,
-            "PUBSUB_KAFKA_OUTSIDE_ADVERTISED": f"127.0.0.1:{outside}",
             "DISCOVERY_URL": f"http://127.0.0.1:{self._discovery_port}",
             "PUBSUB_DATA_DIR": self.directory / f"broker-{broker}",
             "PUBSUB_AUTH": "on",
-            **self.settings,
         }
+        if self.has_kafka:
+            environment |= {
+                "PUBSUB_KAFKA_PORT": kafka,
+                "PUBSUB_KAFKA_OUTSIDE_PORT": outside,
+                "PUBSUB_KAFKA_OUTSIDE_ADVERTISED": f"127.0.0.1:{outside}",
+            }
         return self._spawn(f"broker-{broker}", path, "run-broker", environment)
 
     def stop(self, name: str) -> None:
@@ -102,6 +105,11 @@ class Deployment:
         process.terminate()
         assert process.wait(DEADLINE) == 0, self.log(name)
         self._processes.pop(name).communicate()
+
+    def assert_refused(self, broker: int, path: str) -> None:
+        """Start a broker that must exit with an error."""
+        assert self.start(broker, path).wait(DEADLINE) != 0
+        self._processes.pop(f"broker-{broker}").communicate()
 
     def upgrade_discovery(self) -> None:
         """Restart the discovery service with the current program."""
@@ -130,18 +138,31 @@ class Deployment:
 
         eventually("the cluster is healthy", healthy, DEADLINE)
 
-    def wait_authenticated(self, broker: int) -> None:
-        """Wait until a broker has learned the grant for the token."""
-        eventually(
-            "the token is accepted", lambda: self.retry("GET", "/session", broker=broker).is_success or None, DEADLINE
-        )
+    def grant_token(self) -> None:
+        """Let clients use a static token instead of the administrator's ticket. Grants need feature level 4."""
+        credentials = json.loads(run(RELEASED, "token", "new", "--output", "json"))
+        tokens = [{"sha256": credentials["sha256"]}]
+        grant = {"tokens": tokens, "topics": ["*"], "groups": ["*"], "allow": ["publish", "read"]}
+        self.call("PUT", "/admin/grants/load", json=grant, admin=True)
+
+        self._token = credentials["token"]
+        for broker in BROKERS:
+            eventually(
+                f"broker {broker} accepts the token",
+                lambda broker=broker: self.retry("GET", "/session", broker=broker).is_success or None,
+                DEADLINE,
+            )
+
+    def command(self, path: str, *arguments: str) -> str:
+        """Run a command of one of the two programs as an administrator, and return its output."""
+        return run(path, *arguments, PUBSUB_BROKERS=",".join(map(self.url, BROKERS)), PUBSUB_TOKEN=self._ticket)
 
     def send(
         self, method: str, path: str, *, broker: int | None = None, admin: bool = False, **options: Any
     ) -> httpx.Response | None:
         """Send one request, by default to the next broker in turn. Return None where a client is expected to retry."""
         broker = broker or BROKERS[next(self._turns) % len(BROKERS)]
-        token = self._ticket if admin else self.credentials["token"]
+        token = self._ticket if admin else self._token
         headers = {"Authorization": f"Bearer {token}", **options.pop("headers", {})}
         try:
             response = self._http.request(method, self.url(broker) + path, headers=headers, **options)
@@ -179,18 +200,25 @@ class Deployment:
             "security.protocol": "SASL_PLAINTEXT",
             "sasl.mechanism": "PLAIN",
             "sasl.username": "load",
-            "sasl.password": self.credentials["token"],
+            "sasl.password": self._token,
             "reconnect.backoff.max.ms": 1_000,
             # Lost connections are expected.
             "log_level": 2,
         }
 
-    def feature_level(self, broker: int) -> int:
-        """Return the feature level in a broker's copy of the cluster's metadata."""
-        path = self.directory / f"broker-{broker}" / "meta.sqlite"
-        with closing(sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True)) as file:
-            (image,) = file.execute("SELECT image FROM accepted").fetchone()
-        return int(json.loads(image)["feature_level"])
+    def feature_levels(self) -> set[int]:
+        """Return the feature levels in the brokers' copies of the cluster's metadata."""
+        found = set()
+        for broker in BROKERS:
+            path = self.directory / f"broker-{broker}" / "meta.sqlite"
+            with closing(sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True)) as file:
+                (image,) = file.execute("SELECT image FROM accepted").fetchone()
+            found.add(int(json.loads(image)["feature_level"]))
+        return found
+
+    def wait_feature_level(self, level: int) -> None:
+        """Wait until all brokers have stored this feature level."""
+        eventually(f"feature level {level} is reached", lambda: self.feature_levels() == {level} or None, DEADLINE)
 
     def log(self, name: str) -> str:
         """Return the end of a process's log."""

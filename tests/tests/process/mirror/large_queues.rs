@@ -1,8 +1,8 @@
 //! A fair queue with more waiting jobs than one log record or one entry of a backup holds.
 
-use super::{
-    await_field, call, clusters, create, done, get, one_broker, promote, start_worker, try_call,
-};
+use super::{await_field, call, clusters, create, done, get, one_broker, promote, start_worker};
+use anyhow::ensure;
+use pubsub_core::control::VERSIONS;
 use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::process::binary;
 use pubsub_tests::cluster::{Cluster, Settings};
@@ -141,7 +141,7 @@ async fn kill_and_start(cluster: &Cluster, broker: u32) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the program of the last release: make upgrade-test"]
-async fn a_full_queue_of_the_last_release_grows_and_becomes_fair_after_a_rolling_upgrade() {
+async fn a_large_fair_queue_of_the_last_release_continues_through_a_rolling_upgrade() {
     let dir = tempfile::TempDir::new().unwrap();
     let program = dir.path().join("pubsub");
     symlink(std::env::var("PUBSUB_RELEASED_PROGRAM").unwrap(), &program).unwrap();
@@ -151,11 +151,13 @@ async fn a_full_queue_of_the_last_release_grows_and_becomes_fair_after_a_rolling
     })
     .await;
     create(&cluster, json!({"name": "jobs", "partitions": 1})).await;
-    let settings = json!({"topic": "jobs", "ack_wait_ms": 3_600_000});
+    let settings = json!({
+        "topic": "jobs", "ack_wait_ms": 3_600_000, "fair": true, "max_attempts": 0,
+    });
     call(&cluster, "PATCH /groups/workers", settings).await;
     publish_keys(&cluster, (0..KEYS).chain(0..KEYS)).await;
     let in_flight = take(&cluster, 1).await;
-    fail(&cluster, 6_999).await;
+    fail(&cluster, 14_999).await;
 
     std::fs::remove_file(&program).unwrap();
     symlink(binary("pubsub"), &program).unwrap();
@@ -164,14 +166,17 @@ async fn a_full_queue_of_the_last_release_grows_and_becomes_fair_after_a_rolling
         kill_and_start(&cluster, broker).await;
     }
 
-    let settings = json!({"topic": "jobs", "fair": true, "max_attempts": 0});
     eventually(
         "the feature level rises",
         Duration::from_secs(700),
-        async || try_call(&cluster, "PATCH /groups/workers", settings.clone()).await,
+        async || {
+            let listing = get(&cluster, "/admin/mirrors").await?;
+            ensure!(listing["feature_level"] == VERSIONS.1, "{listing}");
+            Ok(())
+        },
     )
     .await;
-    fail(&cluster, KEYS - 10_000).await;
+    fail(&cluster, KEYS - 18_000).await;
     postpone(&cluster, &in_flight).await;
     for broker in cluster.ids() {
         kill_and_start(&cluster, broker).await;
