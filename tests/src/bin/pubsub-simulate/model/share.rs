@@ -11,6 +11,7 @@ use pubsub_core::kafka::Api;
 use pubsub_tests::kafka::request::{NOT_LEADER, Request};
 use pubsub_tests::kafka::share::{ACCEPT, REJECT, RELEASE, ShareFetch};
 use pubsub_tests::kafka::transactions::Version;
+use serde_json::json;
 
 const RELEASED: &str = "a Kafka share consumer released the record";
 const REJECTED: &str = "a Kafka share consumer rejected the record";
