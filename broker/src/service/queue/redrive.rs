@@ -60,9 +60,6 @@ async fn run(
     let selection = request.dead_letters.as_deref().map(selection).transpose()?;
     let dead_letters = source.as_ref().map(|source| &source.dead_letters);
     let after = Position::parse(request.after.as_deref(), dead_letters, "body")?;
-    service
-        .require_level(Feature::Release0_6, "redriving dead letters")
-        .await?;
 
     let mut totals = Redriven::new(group.as_str(), topic.name.as_str());
     let Some(source) = source else {
@@ -333,6 +330,10 @@ impl Redrive<'_> {
     async fn execute(&mut self, plan: Plan) -> ServiceResult<()> {
         let source = &self.source;
         let service = source.service;
+        service
+            .require_level(Feature::Release0_6, "redriving dead letters")
+            .await?;
+
         let partition = plan.partition;
         let planned: Vec<Offset> = plan.candidates.iter().map(|one| one.offset).collect();
         if !planned.is_empty() {
