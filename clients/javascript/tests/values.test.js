@@ -14,7 +14,7 @@ const TEXTS = [
   '1E2',
   '1234567890123456789',
   '0.12345678901234567890123',
-  String.raw`"\u00e9 \"value\": \\"`,
+  String.raw`["\u00e9 \"value\": \\"]`,
   '{"b": 1.0, "1": [ {"value": "}", "headers": null} ], "b": 2}',
 ];
 const options = { timeout: 60_000 };
