@@ -19,7 +19,7 @@ use pubsub_core::wire::error::Problem;
 use serde_json::{Value, json};
 
 /// The highest feature level that a backup can need.
-const FEATURE_LEVEL_MAX: u16 = 10;
+const FEATURE_LEVEL_MAX: u16 = 11;
 
 /// Exports a partition's committed batches as they are stored, for a backup.
 #[utoipa::path(
@@ -70,7 +70,7 @@ pub(crate) async fn export_records(
         ("from" = Option<u64>, Query, minimum = 0, description = "The offset at which the partition's log \
             must end before this import; default 0"),
         ("end" = Option<u64>, Query, minimum = 0, description = "The log end offset after the import; default: the end of the last batch"),
-        ("feature_level" = Option<u32>, Query, minimum = 1, maximum = 10, description = "Fail unless the \
+        ("feature_level" = Option<u32>, Query, minimum = 1, maximum = 11, description = "Fail unless the \
             cluster has reached this feature level. This is checked even if the topic does not exist"),
     ),
     request_body(content((Vec<u8> = "application/vnd.pubsub.batch"))),
