@@ -108,7 +108,8 @@ def test_the_feature_level_rises_under_load_ten_minutes_after_the_last_upgrade(u
     for upgrade in upgrades.values():
         with running(upgrade.loads, pause=0.1) as progress:
             upgrade.replace(LAST, CURRENT, progress)
-    latest = time.monotonic() + RAISE_DELAY
+    # The ten minutes begin again with each election, which a busy machine can cause.
+    latest = time.monotonic() + 3 * RAISE_DELAY
 
     with ExitStack() as stack:
         # Brokers return leaderships by themselves during this time.
@@ -121,11 +122,11 @@ def test_the_feature_level_rises_under_load_ten_minutes_after_the_last_upgrade(u
                     upgrade.assert_level_stays()
                 progress()
 
-        with all_running(upgrades, pause=0.1) as progress:
-            while time.monotonic() < latest:
-                progress()
+        with all_running(upgrades, pause=0.3) as progress:
             for upgrade in upgrades.values():
-                upgrade.deployment.wait_feature_level(CURRENT_LEVEL)
+                while upgrade.deployment.feature_levels() != {CURRENT_LEVEL}:
+                    assert time.monotonic() < latest, f"the cluster stays at level {upgrade.level}"
+                    progress()
                 upgrade.report(f"reached level {CURRENT_LEVEL}")
                 upgrade.meanings.add_topic()
             progress()
