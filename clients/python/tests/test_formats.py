@@ -84,5 +84,5 @@ def test_a_broker_that_rejects_or_ignores_a_format_is_an_error(response):
 
 
 def test_an_unknown_format_is_refused_at_once(client):
-    with pytest.raises(ValueError, match="use auto, json, text or bytes"):
+    with pytest.raises(ValueError, match="use auto, json, text, bytes or legacy"):
         client.consumer("t", value_format="avro")
