@@ -253,7 +253,8 @@ async fn settings_that_cannot_work_are_refused_with_the_cause() {
         assert!(response.text().contains(cause), "{response}");
     }
 
-    let altered = topic.send("PATCH /admin/topics/{}", json!({"schema": {}}));
+    let unchecked = json!({"schema": {}, "validation": "off"});
+    let altered = topic.send("PATCH /admin/topics/{}", unchecked);
     let warnings = altered.await.expect(200)["warnings"].take();
     assert!(items(&warnings)[0].to_string().contains("no effect"));
 }
