@@ -92,8 +92,12 @@ pub(super) fn gaps(lanes: &mut Lanes) -> Vec<u8> {
     }
 
     if !out.is_empty() {
+        // A stream that is about to return to its committed offsets has no id.
+        let without_id = out.len();
         write_id(&mut out, lanes);
-        out.push(b'\n');
+        if out.len() > without_id {
+            out.push(b'\n');
+        }
     }
     out
 }
