@@ -126,7 +126,7 @@ const MUTANTS: [(&str, &str, &str); 3] = [
     (
         "LossesNotFollowed",
         "jobs-after-unclean-elections.jsonl",
-        "OffsetFetch of run-topic0/0 returned",
+        "jobs in flight, and lag",
     ),
     (
         "EarlierExpiryForgotten",

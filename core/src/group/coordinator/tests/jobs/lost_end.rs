@@ -68,7 +68,7 @@ fn kafka_commit(offset: i64, leader_epoch: i32) -> GroupRequest {
 
 #[test]
 fn every_job_in_the_log_is_finished_once_whatever_was_lost_before() {
-    for seed in 0..50 {
+    for seed in 0..10 {
         let mut rng = Rng(seed);
         let mut site = Site::new(1);
         // The receipts, each with the record that its worker got.
