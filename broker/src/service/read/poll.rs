@@ -178,11 +178,16 @@ impl<'a> Poll<'a> {
         Ok(())
     }
 
-    /// A stopping broker responds without records, and the reader of a selector continues at
-    /// another. It needs a position for that, or it would lose its start.
+    /// A stopping broker responds without records, and the reader continues at another. A reader of
+    /// a selector needs a position for that, or it would lose its start. A poll of one partition
+    /// fails, as it does whenever that partition cannot be read.
     fn without_assignment(&mut self, error: ServiceError) -> ServiceResult<Filled> {
+        let may_be_empty = match &self.wanted.source {
+            Source::Topic(one) => one.partition.is_none(),
+            Source::Selector(..) => self.position.is_some(),
+        };
         let is_stopping = error.0.status == 503 && self.session.service.is_stopping();
-        if !is_stopping || self.position.is_none() || self.topics.is_empty() {
+        if !is_stopping || !may_be_empty || self.topics.is_empty() {
             return Err(error);
         }
 
