@@ -5,6 +5,8 @@ use crate::service::read::page::Page;
 use pubsub_core::filter::Filter;
 use pubsub_core::ids::Offset;
 use pubsub_core::wire::formats::Formats;
+use pubsub_core::wire::gap::Gap;
+use std::collections::BTreeSet;
 
 /// The array of records in a response. It has at most `records_max` records and about `bytes_max`
 /// bytes, but the first available record is always included.
@@ -76,5 +78,13 @@ impl<'a> RecordArray<'a> {
             self.count += 1;
         }
         next_offset
+    }
+}
+
+/// Appends the field `gaps` to an object, unless there are none.
+pub(super) fn write_gaps(out: &mut Vec<u8>, gaps: &BTreeSet<Gap>) {
+    if !gaps.is_empty() {
+        out.extend_from_slice(b",\"gaps\":");
+        write_value(out, gaps);
     }
 }

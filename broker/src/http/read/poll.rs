@@ -1,7 +1,7 @@
 //! `GET /poll`: returns a consumer's unread records as soon as there are any.
 
 use crate::http::read::json::write_value;
-use crate::http::read::page::RecordArray;
+use crate::http::read::page::{RecordArray, write_gaps};
 use crate::http::read::selected;
 use crate::http::serve::leased::leased;
 use crate::http::serve::query::Query;
@@ -321,14 +321,6 @@ fn write_standing(out: &mut Vec<u8>, position: Position) {
     write_value(out, position.high_watermark);
     out.extend_from_slice(b",\"lag\":");
     write_value(out, position.lag);
-}
-
-/// Appends the field `gaps` to an object, unless there are none.
-pub(super) fn write_gaps(out: &mut Vec<u8>, gaps: &BTreeSet<Gap>) {
-    if !gaps.is_empty() {
-        out.extend_from_slice(b",\"gaps\":");
-        write_value(out, gaps);
-    }
 }
 
 /// Returns the HTTP response headers with the partition's high watermark, log end offset and leader

@@ -1,8 +1,7 @@
 //! `GET /poll?topics=`: the parameters and the response of a poll of several topics.
 
 use crate::http::read::json::write_value;
-use crate::http::read::page::RecordArray;
-use crate::http::read::poll::write_gaps;
+use crate::http::read::page::{RecordArray, write_gaps};
 use crate::http::serve::App;
 use crate::http::serve::leased::leased;
 use crate::http::serve::query::Query;
