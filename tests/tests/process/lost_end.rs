@@ -22,6 +22,16 @@ const KEPT: Range<u64> = 0..5;
 const LOST: Range<u64> = 100..110;
 const NEW: Range<u64> = 200..215;
 
+/// With `PUBSUB_TEST_WEAKEN=LossesNotFollowed`, the tests show what happens without the rule.
+async fn start_cluster() -> Arc<Cluster> {
+    let name = "PUBSUB_TEST_WEAKEN";
+    let settings = Settings {
+        environment: vec![(name.into(), std::env::var(name).unwrap_or_default())],
+        ..Settings::default()
+    };
+    Arc::new(Cluster::ready(settings).await)
+}
+
 /// A cluster with a topic whose replicas are on brokers 1 and 2.
 struct Site {
     cluster: Arc<Cluster>,
@@ -31,7 +41,7 @@ struct Site {
 impl Site {
     /// Returns a site in which both replicas have `KEPT`, and only broker 1 has `LOST`.
     async fn start() -> Self {
-        Self::start_in(Arc::new(Cluster::ready(Settings::default()).await)).await
+        Self::start_in(start_cluster().await).await
     }
 
     async fn start_in(cluster: Arc<Cluster>) -> Self {
@@ -283,7 +293,7 @@ async fn retention_by_groups_keeps_the_records_that_follow_the_loss() {
 #[tokio::test(flavor = "multi_thread")]
 async fn new_dead_letters_count_as_neither_redriven_nor_discarded() {
     let _alone = alone().await;
-    let cluster = Arc::new(Cluster::ready(Settings::default()).await);
+    let cluster = start_cluster().await;
     let jobs = Topic::create(&cluster, VIA, "jobs", "rf=3&wait=ready").await;
     let site = Site::start_in(cluster).await;
     let call = async |method: &str, path: &str, mut body: Value| {
