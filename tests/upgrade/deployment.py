@@ -50,12 +50,13 @@ class Deployment:
         self._turns = itertools.count()
         self._http = httpx.Client(trust_env=False, timeout=30 * SCALE)
 
-    def found(self, path: str) -> None:
-        """Start a new cluster."""
+    def found(self, path: str, level: int) -> None:
+        """Start a new cluster at a feature level. Brokers that start later request their default level."""
         self._start_discovery(path)
         for broker in BROKERS:
-            self.start(broker, path)
+            self.start(broker, path, PUBSUB_FEATURE_LEVEL=level)
         self.wait_healthy()
+        self.wait_feature_level(level)
 
     def close(self) -> None:
         """Kill all processes."""
@@ -80,7 +81,7 @@ class Deployment:
     def _start_discovery(self, path: str) -> None:
         self._spawn("discovery", path, "run-discovery", {"DISCOVERY_PORT": self._discovery_port})
 
-    def start(self, broker: int, path: str) -> subprocess.Popen[bytes]:
+    def start(self, broker: int, path: str, **variables: object) -> subprocess.Popen[bytes]:
         """Start a broker that is not running."""
         http, peer, kafka, outside = self._ports[broker]
         environment = {
@@ -90,6 +91,7 @@ class Deployment:
             "DISCOVERY_URL": f"http://127.0.0.1:{self._discovery_port}",
             "PUBSUB_DATA_DIR": self.directory / f"broker-{broker}",
             "PUBSUB_AUTH": "on",
+            **variables,
         }
         if self.has_kafka:
             environment |= {

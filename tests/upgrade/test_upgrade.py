@@ -62,8 +62,7 @@ def test_a_backup_of_the_release_keeps_its_partitions_and_values(upgrades: Upgra
     source.deployment.command(RELEASED, "backup", backup, "--quiet")
 
     with closing(Deployment(tmp_path)) as target:
-        target.found(CURRENT)
-        target.wait_feature_level(CURRENT_LEVEL)
+        target.found(CURRENT, CURRENT_LEVEL)
         # The operator creates topics before a restore, with the current defaults.
         declared.create(target)
         target.command(CURRENT, "restore", backup, "--quiet")
@@ -95,7 +94,7 @@ def test_the_release_can_read_a_backup_while_a_rollback_is_possible(upgrades: Up
     deployment.command(CURRENT, "backup", str(tmp_path / "backup"), "--quiet")
 
     with closing(Deployment(tmp_path)) as target:
-        target.found(RELEASED)
+        target.found(RELEASED, RELEASED_LEVEL)
         target.command(RELEASED, "restore", str(tmp_path / "backup"), "--quiet")
         target.grant_token()
         for topic in upgrades[RELEASED_LEVEL].meanings.topics:

@@ -22,13 +22,9 @@ class Upgrade:
         self.deployment, self.level = deployment, level
         self.has_all_features = level == RELEASED_LEVEL
         self.report(f"data and logs: {deployment.directory}")
-        deployment.found(RELEASED)
-
+        deployment.found(RELEASED, level)
         if self.has_all_features:
             deployment.grant_token()
-            # Only the use of one of its features raises a cluster of the last release to this level.
-            deployment.call("POST", "/admin/topics?name=text&value_format=text&wait=ready", admin=True)
-        deployment.wait_feature_level(level)
 
         self.meanings = MeaningLoad(deployment)
         self.loads: list[Load] = [self.meanings, HttpLoad(deployment)]
