@@ -139,7 +139,7 @@ pub(super) async fn replay_http_at(broker_url: &str, then: &Value) {
     // Version 0.2.0 reported a queue's lag as a difference of offsets. The current version counts
     // only unfinished jobs, so its lag may be lower than the recorded value, but never higher.
     let is_of_0_2_0 = expected["work"][0].get("paused").is_none();
-    if expected["work"][0].is_object() && is_of_0_2_0 {
+    if expected["work"][0].is_object() && expected["partitions"].is_array() && is_of_0_2_0 {
         let mut partitions = expected["partitions"].take();
         for (index, partition) in partitions.as_array_mut().unwrap().iter_mut().enumerate() {
             let jobs = now.json()["partitions"]
