@@ -668,7 +668,8 @@ async fn check_finds_replicas_equal_or_names_the_first_difference() {
     topic.equal_log(&cluster.ids()).await;
     let output = run(&cluster, &["check", &topic.name]).await;
     assert_success(&output);
-    let forged = |data: &Path| forge(data, r#""value-037""#, r#""value-XXX""#);
+    // A stored string ends with a tab.
+    let forged = |data: &Path| forge(data, "\"value-037\"\t", "\"value-XXX\"\t");
     let output = damaged_check(&cluster, &topic, forged).await;
     let shown = format!("{}{}", text(&output.stdout), text(&output.stderr));
     assert_eq!(output.status.code(), Some(1), "replicas differ: {shown}");
