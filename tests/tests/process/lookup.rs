@@ -279,7 +279,7 @@ async fn only_committed_kafka_records_count_and_an_open_transaction_hides_no_pub
         [1, 4]
     );
     producer.commit().await.unwrap();
-    await_value("a", json!(2)).await;
+    await_value("a", json!("2")).await;
     assert_eq!(value(&topic, 3, "b").await, 4, "the later offset counts");
 
     write(&mut producer, "a", None).await;
@@ -290,7 +290,7 @@ async fn only_committed_kafka_records_count_and_an_open_transaction_hides_no_pub
     await_value("b", Value::Null).await;
     assert_eq!(
         [value(&topic, 1, "a").await, value(&topic, 1, "c").await],
-        [json!(2), Value::Null]
+        [json!("2"), Value::Null]
     );
 }
 

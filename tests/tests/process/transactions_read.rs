@@ -39,7 +39,8 @@ struct Log {
 
 impl Log {
     async fn create(cluster: &Arc<Cluster>, query: &str) -> Self {
-        let topic = Topic::create(cluster, 1, "transactions", &format!("{query}&wait=ready")).await;
+        let query = format!("{query}&value_format=json&wait=ready");
+        let topic = Topic::create(cluster, 1, "transactions", &query).await;
         Self {
             cluster: Arc::clone(cluster),
             topic,

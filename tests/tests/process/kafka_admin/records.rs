@@ -58,7 +58,7 @@ async fn offsets_in_batches(topic: &Topic, via: u32, path: &str) -> Vec<u64> {
 async fn every_reader_starts_at_an_offset_inside_a_batch_of_either_protocol() {
     let cluster = CLUSTER.get().await;
     for is_kafka in [false, true] {
-        let topic = create(&cluster, &[1, 2, 3], "rf=3").await;
+        let topic = create(&cluster, &[1, 2, 3], "rf=3&value_format=json").await;
         let leader = topic.leader().await;
         let mut at_leader = connect(&cluster, leader).await;
         if is_kafka {

@@ -273,5 +273,5 @@ async fn records_with_a_kafka_field_are_stored_as_kafka_records() {
         ..Record::of("hello")
     };
     assert_eq!([&stored[0], &stored[2]], [&text; 2]);
-    assert_eq!(stored[1].value.as_deref(), Some(&b"\"hello\""[..]));
+    assert_eq!(stored[1].value.as_deref(), Some(&b"hello"[..]));
 }

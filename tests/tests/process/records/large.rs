@@ -158,7 +158,7 @@ async fn the_largest_records_of_both_protocols_are_read_through_a_broker_without
         .iter()
         .map(|record| record.value.as_deref().unwrap())
         .collect();
-    assert!(fetched[0] == serde_json::to_vec(&text).unwrap() && fetched[1..] == values[1..]);
+    assert!(fetched == values);
     let mut stream = EventStream::open(&topic.url(via, "stream?from=2"), "")
         .await
         .unwrap();

@@ -77,7 +77,13 @@ async fn a_kafka_batch_of_more_than_ten_thousand_records_is_stored_and_read_by_e
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_kafka_batch_is_compacted_and_workers_get_what_is_left() {
     let cluster = CLUSTER.get().await;
-    let topic = Topic::create(&cluster, 1, "many-keys", "rf=3&compact=true").await;
+    let topic = Topic::create(
+        &cluster,
+        1,
+        "many-keys",
+        "rf=3&compact=true&value_format=json",
+    )
+    .await;
     let key = |number: u32| {
         if number == 5 {
             b"once".to_vec()
