@@ -66,7 +66,7 @@ check_types() {
     MYPYPATH=$PYTHONPATH mypy --strict --cache-dir "$place/mypy" --follow-imports silent "$root"/examples/orders/*.py \
         "$root"/bench/scripts/{brokers,validation}.py "$root"/bench/{jobs,pages}/*.py &&
         (cd "$work" && "$place/node_modules/.bin/tsc" --noEmit --strict --allowJs --checkJs --skipLibCheck \
-            --maxNodeModuleJsDepth 5 --module nodenext --target es2022 --types node orders/*.mjs "$root/bench/jobs/load.mjs")
+            --maxNodeModuleJsDepth 5 --module nodenext --target es2026 --types node orders/*.mjs "$root/bench/jobs/load.mjs")
 }
 
 run_tests() {
