@@ -131,6 +131,26 @@ impl EventStream {
             .with_context(|| format!("no {kind} in time"))?
     }
 
+    /// Waits for a gap with this reason, which other gaps may precede.
+    ///
+    /// # Errors
+    /// As [`Self::next`], and when a record or the end of the stream comes first.
+    pub async fn await_gap(&mut self, reason: &str, wait: Duration) -> anyhow::Result<()> {
+        let gap = async {
+            loop {
+                let event = self.next(wait).await?.context("the stream ended")?;
+                match event.kind.as_str() {
+                    "gap" if event.data["reason"] == reason => return Ok(()),
+                    "record" => bail!("{event:?} came before the gap {reason}"),
+                    _ => {}
+                }
+            }
+        };
+        tokio::time::timeout(wait, gap)
+            .await
+            .with_context(|| format!("no gap {reason} in time"))?
+    }
+
     fn take(&mut self, block: &str) -> anyhow::Result<Option<Event>> {
         let mut kind = String::new();
         let mut data = None;

@@ -355,8 +355,7 @@ async fn a_replica_that_has_only_copied_the_compacted_log_reports_the_gap() {
     await_offsets(&topic, 3, &[2]).await;
 
     let mut resumed = EventStream::open(&url, &id).await.unwrap();
-    let gap = resumed.next_of("gap", WAIT_MAX).await.unwrap();
-    assert_eq!(gap.data["reason"], "compacted");
+    resumed.await_gap("compacted", WAIT_MAX).await.unwrap();
 }
 
 /// Returns a topic from which broker 3 has removed the value at offset 1 and its tombstone.

@@ -65,8 +65,7 @@ async fn a_stream_learns_of_tombstones_that_expired_before_the_mirror_was_create
         assert_eq!(promote(&source, &target).await["may_differ"], Value::Null);
 
         let mut resumed = EventStream::open(&url(&target), &id).await.unwrap();
-        let gap = resumed.next_of("gap", WAIT_MAX).await.unwrap();
-        assert_eq!(gap.data["reason"], "compacted");
+        resumed.await_gap("compacted", WAIT_MAX).await.unwrap();
     }
 }
 

@@ -33,6 +33,13 @@ impl Run {
         }
     }
 
+    /// Returns the id without which a recreated topic takes commits only from its readers.
+    pub(super) async fn topic_id(&self, topic: usize) -> Result<Value> {
+        let name = &self.topics[topic].name;
+        let path = format!("/topics/{name}/records?partition=0&from=latest");
+        Ok(self.caller.get(self.via, &path).await?["topic_id"].take())
+    }
+
     pub(super) async fn commit_at(
         &mut self,
         topic: usize,
@@ -42,10 +49,9 @@ impl Run {
         let metadata = match protocol {
             Protocol::Http => {
                 let name = &self.topics[topic].name;
-                let path = format!("/topics/{name}/records?partition={partition}&from=latest");
-                let page = self.caller.get(self.via, &path).await?;
+                let topic_id = self.topic_id(topic).await?;
                 let body = json!({
-                    "topic": name, "topic_id": page["topic_id"], "group_id": self.group,
+                    "topic": name, "topic_id": topic_id, "group_id": self.group,
                     "partition": partition, "offset": offset,
                 });
                 self.commit_over_http(topic, &body).await?;

@@ -131,6 +131,7 @@ impl Run {
     async fn commit_late(&self, topic: usize, offset: usize) -> Result<()> {
         let body = json!({
             "topic": self.topics[topic].name,
+            "topic_id": self.topic_id(topic).await?,
             "group_id": self.group,
             "consumer_id": "late",
             "partition": PARTITION,
