@@ -94,7 +94,7 @@ def stored(broker: Broker) -> list[Json]:
         found += read_partitions(broker, topic)
     found.append(meaning(broker.do("GET /topics/indexed/records?key=a&last=10")))
 
-    settings = ("work", "fair", "max_attempts", "ordered", "max_in_flight_per_key")
+    settings = ("work", "paused", "fair", "max_attempts", "ordered", "max_in_flight_per_key")
     found += [only(broker.do(f"GET /groups/{group}"), settings) for group in ("fair-workers", "limited-workers")]
     for name, attributes in SQS_QUEUES.items():
         found.append(sqs(broker, "GetQueueAttributes", name, AttributeNames=list(attributes)))

@@ -82,7 +82,8 @@ class Broker:
         """Return the request together with its response."""
         method, path = request.split(" ", 1)
         asked = {"request": request, "headers": headers or {}, "body": body}
-        data = None if body is None else json.dumps(body).encode()
+        # Brokers store a value's white space, and the tests replay bodies without any.
+        data = None if body is None else json.dumps(body, separators=(",", ":")).encode()
         sent = urllib.request.Request(self.url + path, data, {"content-type": "application/json", **(headers or {})})
         sent.method = method
         try:
