@@ -64,8 +64,11 @@ TOPICS: dict[str, dict[str, Any]] = {
     "reminders": {},
 }
 GROUPS = ("plain-readers", "trimmed-readers", "compacted-readers", "kafka-readers", "mailers", "filtered", "latest")
-#: Fields that differ between starts of a broker.
-VOLATILE = ("leader_epoch", "leads_in", "epoch", "member_epoch", "expires_in_ms", "stuck", "receipt")
+#: Fields that differ between starts of a broker, or that it computes in the background.
+VOLATILE = (
+    *("leader_epoch", "leads_in", "epoch", "member_epoch", "expires_in_ms", "stuck", "receipt"),
+    "pending_dead_letters",
+)
 
 Json = Any
 
