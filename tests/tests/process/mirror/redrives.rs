@@ -94,7 +94,9 @@ async fn a_standby_of_the_last_release_gets_the_redriven_offsets() {
 
     promote_all(&source, &target).await;
     let result = call(&target, REDRIVE, json!({"topic": "jobs"})).await;
-    assert_eq!(result["already_redriven"], 2, "{result}");
+    // The second dead letter of job 1 is recognized too.
+    assert_eq!(result["already_redriven"], 3, "{result}");
+    assert_eq!(result["redriven"], 1, "{result}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
