@@ -9,8 +9,6 @@ import { fileURLToPath } from 'node:url';
 import { Cluster, ROOT } from './cluster.js';
 
 const README = 'clients/javascript/README.md';
-/** Precedes the examples that are left out when the brokers are those of 0.3.0. */
-const NEW = '<!-- requires brokers of 0.4.0 -->\n';
 /** Where `pubsub-client` is found from. */
 const HERE = dirname(fileURLToPath(import.meta.url));
 
@@ -28,7 +26,7 @@ function examples(text) {
   for (const match of text.matchAll(/^```(\w+)\n([^]*?)^```$/gm)) {
     const [whole, language, body] = match;
     if (language === 'js' && match.index > text.indexOf('\n## Publish\n')) {
-      found.push({ line: text.slice(0, match.index).split('\n').length + 1, code: body, shown: '', isNew: text.endsWith(NEW, match.index) });
+      found.push({ line: text.slice(0, match.index).split('\n').length + 1, code: body, shown: '' });
     } else if (language === 'text' && found.length > 0 && text.slice(end, match.index).trim() === '') {
       found.at(-1).shown = body;
     }
@@ -61,8 +59,7 @@ test('shown text fits what was printed and nothing else', () => {
 test('examples of the README do what is shown', { timeout: 120_000 }, async () => {
   const found = examples(readFileSync(join(ROOT, README), 'utf8'));
   assert.ok(found.length > 0);
-  for (const { line, code, shown, isNew } of found) {
-    if (isNew && process.env.PUBSUB_OLD_BROKERS) continue;
+  for (const { line, code, shown } of found) {
     const addressed = cluster.urls.reduce((text, url, index) => text.replaceAll(`http://127.0.0.1:${8081 + index}`, url), code);
     const { status, stdout, stderr } = await run(addressed);
     assert.equal(status, 0, `${README}:${line}\n${stderr}`);

@@ -444,12 +444,11 @@ for (const isStopping of [false, true]) {
     };
     await client.work(topic, groupOf(topic), handle, { signal: stop.signal });
 
-    const isRejected = Boolean(process.env.PUBSUB_OLD_BROKERS);
     const { value: job } = await client.admin.jobs(groupOf(topic), topic).next();
     const hours = Math.round((job.nextAttemptMs - Date.now()) / 3_600_000);
-    assert.deepEqual([job.offset, job.state, job.attempts, hours], [0, 'waiting', Number(isRejected), 24]);
+    assert.deepEqual([job.offset, job.state, job.attempts, hours], [0, 'waiting', 0, 24]);
     const logged = lines.filter((line) => line.includes(topic)).join('\n');
     assert.match(logged, /at most one day/);
-    assert.equal(logged.includes('could not snooze'), isRejected);
+    assert.doesNotMatch(logged, /could not snooze/);
   });
 }

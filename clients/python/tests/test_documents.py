@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import subprocess
 import sys
@@ -14,15 +13,12 @@ from cluster import ROOT, Cluster
 
 DOCUMENTS = ["clients/python/README.md"]
 _FENCE = re.compile(r"^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-#: Precedes the examples that are left out when the brokers are those of 0.3.0.
-_NEW = "<!-- requires brokers of 0.4.0 -->\n"
 
 
 class Example(NamedTuple):
     line: int
     code: str
     shown: Optional[str]
-    is_new: bool
 
 
 def examples(document: Path) -> list[Example]:
@@ -33,7 +29,7 @@ def examples(document: Path) -> list[Example]:
     for match in _FENCE.finditer(text, text.index("\n## Publish\n")):
         language, body = match.groups()
         if language == "python":
-            found.append(Example(text.count("\n", 0, match.start()) + 2, body, None, text.endswith(_NEW, 0, match.start())))
+            found.append(Example(text.count("\n", 0, match.start()) + 2, body, None))
         elif language == "text" and found and not text[end : match.start()].strip():
             found[-1] = found[-1]._replace(shown=body)
         end = match.end()
@@ -57,8 +53,6 @@ def test_examples_do_what_is_shown(document: str, cluster: Cluster) -> None:
     found = examples(ROOT / document)
     assert found, f"{document} has no example"
     for example in found:
-        if example.is_new and os.environ.get("PUBSUB_OLD_BROKERS"):
-            continue
         code = example.code
         for number, url in enumerate(cluster.urls, start=1):
             code = code.replace(f"http://127.0.0.1:808{number}", url)

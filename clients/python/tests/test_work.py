@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import signal
 import subprocess
 import sys
@@ -155,12 +154,11 @@ def test_a_snooze_spends_an_attempt_only_if_the_brokers_reject_it(
 
     client.work(topic, group_of(topic), handle, stop=stop)
 
-    is_rejected = bool(os.environ.get("PUBSUB_OLD_BROKERS"))
     [job] = client.admin.jobs(group_of(topic), topic)
     hours = round((job.next_attempt_ms / 1000 - time.time()) / 3600)
-    assert (job.offset, job.state, job.attempts, hours) == (0, "waiting", int(is_rejected), 24)
+    assert (job.offset, job.state, job.attempts, hours) == (0, "waiting", 0, 24)
     assert "at most one day" in caplog.text
-    assert ("could not snooze" in caplog.text) == is_rejected
+    assert "could not snooze" not in caplog.text
 
 
 def test_work_that_takes_longer_than_a_worker_may_be_silent_is_done_once(client: Client, topic: str) -> None:
