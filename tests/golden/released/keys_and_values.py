@@ -9,7 +9,6 @@ import base64
 import struct
 
 from confluent_kafka import Producer
-
 from make_0_2_0 import CLOCK_MS, Broker, Json, fetch, first_partition, only, publish
 
 KEYED, VALUES = "keyed", "awkward"

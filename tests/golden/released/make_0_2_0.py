@@ -33,7 +33,6 @@ from pathlib import Path
 from typing import Any
 
 from confluent_kafka import Consumer, Producer, TopicPartition
-
 from make import KEY, PRODUCER, free_port, keep
 
 COMMIT = "6317a83"

@@ -27,9 +27,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import boto3
-from confluent_kafka import Consumer, Producer, TopicPartition
-
 import make_0_2_0 as base
+from confluent_kafka import Consumer, Producer, TopicPartition
 from make import KEY, free_port, keep
 from make_0_2_0 import (
     CLOCK_MS,
