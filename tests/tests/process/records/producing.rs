@@ -263,13 +263,13 @@ async fn deleting_an_invalid_name_deletes_no_other_topic() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_acks_1_a_record_that_only_the_leader_has_is_not_acknowledged() {
+async fn with_acks_1_a_record_that_an_in_sync_replica_lacks_is_not_acknowledged() {
     let settings = Settings {
         kafka: true,
         ..Settings::default()
     };
     let cluster = Arc::new(Cluster::ready(settings).await);
-    let topic = Topic::create(&cluster, 1, "unsafe", "rf=2&min_isr=2&wait=ready").await;
+    let topic = Topic::create(&cluster, 1, "unsafe", "rf=3&min_isr=3&wait=ready").await;
     let mut kafka = to_leader(&cluster, &topic).await;
     let mut produce = async || {
         let batch = encode(&[Record::of("1")], None);
@@ -278,8 +278,6 @@ async fn with_acks_1_a_record_that_only_the_leader_has_is_not_acknowledged() {
     };
     assert_eq!(produce().await, (0, 0));
 
-    for follower in cluster.others(topic.leader().await) {
-        cluster.kill9(follower);
-    }
+    cluster.kill9(cluster.others(topic.leader().await)[0]);
     assert_ne!(produce().await.0, 0);
 }
