@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_groups_and_the_retention_of_dead_letters_are_restored() {
     let (source, target) = tokio::join!(single_broker(), single_broker());
-    let topic = json!({"name": "jobs"});
+    let topic = json!({"name": "jobs", "value_format": "legacy"});
     call(&source, "POST /admin/topics?wait=ready", topic).await;
     call(&source, "POST /topics/jobs/publish", json!({"value": 0})).await;
 

@@ -6,7 +6,7 @@ use pubsub_tests::cluster::Cluster;
 use serde_json::{Value, json};
 
 async fn create_with_record(cluster: &Cluster, topic: &str) {
-    let creation = json!({"name": topic, "partitions": 1});
+    let creation = json!({"name": topic, "partitions": 1, "value_format": "legacy"});
     call(cluster, "POST /admin/topics?wait=ready", creation).await;
     let publish = format!("POST /topics/{topic}/publish");
     call(cluster, &publish, json!({"value": topic})).await;
