@@ -214,7 +214,7 @@ async fn a_valid_content_type_of_a_record_is_passed_on_only_on_request() {
     let cases = [
         ("<order/>", "text/xml", "text/xml", "<order/>"),
         ("[1]", JSON, JSON, "[1]"),
-        ("order", JSON, JSON, "\"order\""),
+        ("order", JSON, JSON, "order"),
         ("order", "text/html\r\nx-added: 1", TEXT, "order"),
     ];
     let cluster = CLUSTER.get().await;
