@@ -4,9 +4,9 @@
 //!
 //! The topic setting `unclean_election` can also trigger unclean elections.
 
+use super::Refusal;
 use super::change::{Change, changed, conflict, invalid, lead, size};
 use super::image::{Image, Op, PartitionEntry};
-use super::{Refusal, losses};
 use crate::ids::{BrokerId, TopicName, TopicPartition};
 use std::collections::BTreeSet;
 
@@ -53,7 +53,7 @@ pub(super) fn elect(
             let mut next = entry.clone();
             if unclean {
                 abandon_dead_members(image, &mut next);
-                losses::suspect(image, topic, &mut next);
+                image.suspect_loss(topic, &mut next);
             }
             lead(&mut next, Some(leader));
             ops.extend(changed(
@@ -125,7 +125,7 @@ pub(super) fn by_setting(image: &Image, lost: &BTreeSet<BrokerId>) -> Vec<Op> {
             let leader = survivor(image, entry, partition.partition, None).ok()??;
             let mut next = entry.clone();
             abandon_dead_members(image, &mut next);
-            losses::suspect(image, topic, &mut next);
+            image.suspect_loss(topic, &mut next);
             lead(&mut next, Some(leader));
             changed(partition, entry, next)
         })

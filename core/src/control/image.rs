@@ -275,11 +275,19 @@ impl Image {
                 entry.leader_epoch.0 += leap;
                 entry.part_epoch.0 += leap;
                 // The lost brokers may have committed records without the ISR that this image has.
-                super::losses::suspect(self, topic, entry);
+                self.suspect_loss(topic, entry);
             }
         }
         next.hash = chain(self.hash, at, b"one voter");
         next
+    }
+
+    /// Notes that a partition's next leader may lack committed records. Internal topics are left
+    /// out, because no position refers to their offsets.
+    pub(super) fn suspect_loss(&self, topic: &TopicEntry, entry: &mut PartitionEntry) {
+        if self.has(Feature::Release0_6) && !topic.name.is_internal() {
+            entry.losses.suspect();
+        }
     }
 
     /// Applies one operation. Returns `None` if the operation is not valid for this image.

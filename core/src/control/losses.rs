@@ -1,17 +1,8 @@
-//! The controller's part in [`crate::loss`]: it suspects losses, and records the leaders' reports.
+//! The controller's part in [`crate::loss`]: it records the leaders' reports.
 
-use super::image::{Image, Op, PartitionEntry, TopicEntry};
-use crate::feature::Feature;
+use super::image::Op;
 use crate::loss::Loss;
 use crate::peer::messages::AlterIsr;
-
-/// Notes that a partition's next leader may lack committed records. Internal topics are left out,
-/// because no position refers to their offsets.
-pub(super) fn suspect(image: &Image, topic: &TopicEntry, entry: &mut PartitionEntry) {
-    if image.has(Feature::Release0_6) && !topic.name.is_internal() {
-        entry.losses.suspect();
-    }
-}
 
 /// Adds the log end that a leader has reported to `op`, which accepts its `request` in the image of
 /// this `version`.
@@ -34,7 +25,9 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::control::fixture::{self, b, done, wish, without};
+    use crate::control::image::Image;
     use crate::control::{Command, elect, policy};
+    use crate::feature::Feature;
     use crate::ids::ControllerEpoch;
     use crate::loss::Losses;
     use crate::rules::Rules;
