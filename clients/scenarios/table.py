@@ -276,7 +276,6 @@ TABLE = {
         Scenario(delayed_record),
         Scenario(ambiguous_outcome),
         Scenario(sigterm),
-        # Runs with brokers or a CLI of 0.3.0 leave out the names that contain `selector`.
         Scenario(selector_consumer),
         Scenario(selector_worker_with_priority),
     )

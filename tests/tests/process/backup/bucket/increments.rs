@@ -9,7 +9,7 @@ use pubsub_tests::cluster::{Cluster, Settings};
 use serde_json::{Value, json};
 
 /// The stored size in bytes of one record from [`World::publish`], including its batch header.
-const RECORD: u64 = 1_091;
+const RECORD: u64 = 1_092;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_new_records_are_uploaded_also_after_trimming_and_recreating() {
