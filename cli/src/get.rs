@@ -3,7 +3,7 @@
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::formats::FormatArgs;
-use crate::subscribe::format::{Format, formats_for, print_all};
+use crate::subscribe::format::{Format, formats_for, print_one};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD_NO_PAD;
 use clap::Args;
@@ -67,5 +67,5 @@ pub(crate) async fn run(args: GetArgs) -> Result<(), Failure> {
             "topic {topic} has no record with this key, or the key was deleted"
         )));
     };
-    print_all(args.format, &[record])
+    print_one(args.format, record)
 }

@@ -56,7 +56,7 @@ pub(crate) async fn run(args: HistoryArgs) -> Result<(), Failure> {
         )
         .await?;
 
-    print_all(args.format, &history.records)?;
+    print_all(args.format, history.records)?;
     if let Some(before) = history.before {
         say(&format!("For older records, add --before {before}"));
     }

@@ -84,6 +84,9 @@ pub(crate) struct PublishArgs {
     /// Publish each input line unchanged, as binary data
     #[arg(long, group = "content")]
     bytes: bool,
+    /// Read no input, and publish one record without a value, which deletes --key in a compacted topic
+    #[arg(long, group = "content", requires = "key", conflicts_with_all = ["values", "file", "whole", "from_line"])]
+    tombstone: bool,
     /// Parse each input line as a JSON record with its own key, value and headers, in the format that `pubsub subscribe --format
     /// json` prints. The file or standard input can also be a single JSON array of such records
     #[arg(long, group = "content", conflicts_with_all = ["key", "headers", "whole"])]
@@ -141,6 +144,9 @@ impl PublishArgs {
         match self {
             Self { json: true, .. } => Content::Json,
             Self { bytes: true, .. } => Content::Bytes,
+            Self {
+                tombstone: true, ..
+            } => Content::Tombstone,
             Self { records: true, .. } => Content::Record {
                 keep_partition: self.keep_partitions,
             },
@@ -220,6 +226,9 @@ fn retry_deadline(retry_for: Option<u64>, typed: bool) -> Duration {
 pub(crate) async fn run(mut args: PublishArgs) -> Result<(), Failure> {
     if args.values == ["-"] {
         args.values.clear();
+    }
+    if args.tombstone {
+        args.values.push(OsString::new());
     }
     let recipe = Recipe {
         content: args.content(),

@@ -61,10 +61,8 @@ A group resumes after its committed offset, so --from applies only to partitions
 committed an offset yet. With --no-commit, --from applies to all partitions.
 
 With --group-id or --consumer-id, the command commits a record's offset after it has printed the record. If
-the output goes to a pipe, the command commits only after the next program has read the record from the pipe.
-For example, `| head -1` can read many records from the pipe although it shows only one, and all of those
-records are then committed. To avoid that, limit the number of records with --max, or use the `work` command,
-which acknowledges each record separately.
+the output goes to a pipe, the command commits only when the next program comes back for more. A pipe does not
+tell whether that program has succeeded: the `work` command acknowledges each record by an exit code.
 
 You can give --from a time in three ways. A duration such as 90s, 10m, 2h or 3d means that long ago. A date or
 time looks like 2026-05-01, 2026-05-01T09:00 or 2026-05-01T09:00:00Z. A Unix timestamp is written as

@@ -22,6 +22,8 @@ pub(super) enum Content {
     Text,
     Json,
     Bytes,
+    /// The line is ignored, and the record has no value.
+    Tombstone,
     /// The line is a complete record in JSON. If `keep_partition` is true, the line must name a
     /// partition, and the record is published to that partition.
     Record {
@@ -118,11 +120,15 @@ impl Recipe {
             Content::Record { keep_partition } => {
                 return record_of(text()?, keep_partition).map(Some);
             }
+            Content::Json if line.trim_ascii() == b"null" => NewRecord::json_null(),
             Content::Json => {
                 NewRecord::json_verbatim(text()?).map_err(|error| Refusal::no_json(&error))?
             }
             Content::Text => NewRecord::text(text()?),
             Content::Bytes => NewRecord::binary(line),
+            Content::Tombstone => {
+                NewRecord::json_verbatim("null").map_err(|error| Refusal::no_json(&error))?
+            }
         };
         if let Some(warnings) = &self.warnings {
             warnings.note(self.content == Content::Text, line);
@@ -163,8 +169,7 @@ struct Printed<'a> {
     partition: Option<u32>,
     #[serde(rename = "topic")]
     _topic: Option<IgnoredAny>,
-    #[serde(rename = "offset")]
-    _offset: Option<IgnoredAny>,
+    offset: Option<IgnoredAny>,
     #[serde(rename = "ts_ms")]
     _ts_ms: Option<IgnoredAny>,
 }
@@ -253,6 +258,10 @@ fn record_of(line: &str, keep_partition: bool) -> Result<(Option<u32>, NewRecord
         None if keep_partition => Err(Refusal::new(
             "the record has no partition, which --keep-partitions requires",
         )),
+        Some(_) if !keep_partition && printed.offset.is_none() => Err(Refusal {
+            reason: "the record names a partition".to_owned(),
+            hint: Some("add --keep-partitions to publish it there"),
+        }),
         partition => Ok((partition.filter(|_| keep_partition), record)),
     }
 }

@@ -1,6 +1,6 @@
 //! Hands records to the program that reads the output, and commits those that it has received.
 
-use super::sink::Sink;
+use super::sink::{Sink, is_writable_within};
 use super::{SubscribeArgs, failure_of, retry_at_start};
 use crate::exit::Failure;
 use crate::output::is_closed;
@@ -104,24 +104,22 @@ impl<S: Source> Delivery<'_, S> {
 
     /// Writes the `count` buffered records, and keeps committing while the pipe is full.
     pub(super) async fn flush(&mut self, count: usize) -> Result<(), Failure> {
-        if count == 0 {
-            return Ok(());
+        while !self.write()? {
+            let writable = tokio::task::spawn_blocking(|| is_writable_within(COMMIT_EVERY));
+            writable.await.expect("waiting does not panic");
+            self.commit_if_due().await;
         }
-
-        let mut writing = self.sink.flush();
-        let written = loop {
-            match tokio::time::timeout(COMMIT_EVERY, &mut writing).await {
-                Ok(written) => break written.expect("writing does not panic"),
-                Err(_) => self.commit_if_due().await,
-            }
-        };
         self.left -= count;
+        Ok(())
+    }
 
-        match written {
+    /// Writes what the output takes now. Returns false if it is full.
+    fn write(&mut self) -> Result<bool, Failure> {
+        match self.sink.write() {
             // On some systems, this is the only sign that the reader has closed the pipe.
             Err(error) if error.kind() == ErrorKind::BrokenPipe => {
                 self.reader_is_gone = true;
-                Ok(())
+                Ok(true)
             }
             written => written.map_err(unprinted),
         }
@@ -141,7 +139,7 @@ impl<S: Source> Delivery<'_, S> {
             if stalled >= READER_BRIEF_TIMEOUT && std::mem::take(&mut reports) {
                 self.args.info(
                     "waiting for the reader of the pipe (the program that receives this output): \
-                     a record is committed only after that program has read it",
+                     a record is committed only after that program has read past it",
                 );
             }
 
@@ -191,6 +189,8 @@ impl<S: Source> Delivery<'_, S> {
     }
 
     fn collect(&mut self) {
+        // The last byte may be due. After a failure, its record stays pending.
+        let _ = self.write();
         let delivered = self.sink.take_delivered();
         if !delivered.is_empty() {
             self.progress_at = Instant::now();
@@ -208,6 +208,7 @@ impl<S: Source> Delivery<'_, S> {
         }
 
         let committed = self.try_commit().await;
+        self.sink.release_last_byte();
         if let Err(error) = self.source.leave().await {
             self.args.warn(&format!(
                 "could not leave the group, so the group rebalances only after the session timeout: {error}"

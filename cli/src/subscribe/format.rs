@@ -15,14 +15,13 @@ use pubsub_core::wire::client::ReadRecord;
 use pubsub_core::wire::formats::{Formats, ValueFormat};
 use serde::Serialize;
 use std::borrow::Cow;
-use std::io::{Error, IsTerminal, Write};
+use std::io::{Error, IsTerminal, StdoutLock, Write};
 
 /// How a record is printed. Except with `Raw`, each is on one line, whatever it holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// Only the value. Text and binary values are printed unchanged unless they contain a line break (or, on a terminal,
-    /// characters that would control the terminal). In that case, text is printed as a JSON string and binary data as base64.
-    /// Other values, such as objects and numbers, are printed as JSON
+    /// Only the value: text and binary data unchanged, and other values as JSON. A line break is an error unless you choose this
+    /// format. Then such text is printed as a JSON string and binary data as base64, like control characters on a terminal
     Value,
     /// The whole record as one line of JSON
     Json,
@@ -73,6 +72,8 @@ pub(crate) struct Printer {
     headed: bool,
     /// Whether the output is a terminal, which would interpret control characters.
     terminal: bool,
+    /// Whether a program reads one value per line, without having chosen how to escape line breaks.
+    refuses_line_breaks: bool,
 }
 
 impl Printer {
@@ -85,13 +86,34 @@ impl Printer {
         } else {
             Format::Value
         };
-        let format = format.unwrap_or(default_format);
         Self {
-            format,
+            format: format.unwrap_or(default_format),
+            refuses_line_breaks: format.is_none() && !terminal,
             zone: TimeZone::system(),
             headed: false,
             terminal,
         }
+    }
+
+    /// Removes the first record whose value the output would change, and all after it. Returns the
+    /// failure to report once the others are printed.
+    pub(super) fn keep_printable<T>(
+        &self,
+        records: &mut Vec<T>,
+        record_of: impl Fn(&T) -> &ReadRecord,
+    ) -> Result<(), Failure> {
+        let is_refused = |it: &T| self.refuses_line_breaks && has_line_break(record_of(it));
+        let Some(index) = records.iter().position(is_refused) else {
+            return Ok(());
+        };
+        let ReadRecord {
+            partition, offset, ..
+        } = *record_of(&records[index]);
+        records.truncate(index);
+
+        let text = format!("the value of record {partition}:{offset} has a line break");
+        Err(Failure::local(text)
+            .hint("use -o json for exact records, -o raw for the bytes, or -o value to escape it"))
     }
 
     /// Prints one record, followed by a newline.
@@ -231,6 +253,11 @@ impl Printer {
     }
 }
 
+/// Returns whether a text or binary value has a line break. In other JSON, that is only layout.
+fn has_line_break(record: &ReadRecord) -> bool {
+    record.value.get().starts_with('"') && value_of(record).contains(&b'\n')
+}
+
 /// Returns JSON on one line. Line breaks outside strings are only formatting, so they can be
 /// removed.
 pub(crate) fn one_line(json: &str) -> Cow<'_, str> {
@@ -246,13 +273,30 @@ pub(crate) fn one_line(json: &str) -> Cow<'_, str> {
 }
 
 /// Prints records to standard output. It is no error if the reader closes the pipe.
-pub(crate) fn print_all(format: Option<Format>, records: &[ReadRecord]) -> Result<(), Failure> {
-    let mut out = std::io::stdout().lock();
+pub(crate) fn print_all(
+    format: Option<Format>,
+    mut records: Vec<ReadRecord>,
+) -> Result<(), Failure> {
     let mut printer = Printer::new(format);
-    let printed = records
-        .iter()
-        .try_for_each(|record| printer.print(&mut out, record, None, None));
-    match printed.and_then(|()| out.flush()) {
+    let printable = printer.keep_printable(&mut records, |record| record);
+    to_stdout(|out| {
+        let mut records = records.iter();
+        records.try_for_each(|record| printer.print(out, record, None, None))
+    })?;
+    printable
+}
+
+/// Like [`print_all`], for a command with one result, which may therefore take several lines.
+pub(crate) fn print_one(format: Option<Format>, record: ReadRecord) -> Result<(), Failure> {
+    if !(Printer::new(format).refuses_line_breaks && has_line_break(&record)) {
+        return print_all(format, vec![record]);
+    }
+    to_stdout(|out| out.write_all(&[value_of(&record), vec![b'\n']].concat()))
+}
+
+fn to_stdout(print: impl FnOnce(&mut StdoutLock<'_>) -> Result<(), Error>) -> Result<(), Failure> {
+    let mut out = std::io::stdout().lock();
+    match print(&mut out).and_then(|()| out.flush()) {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
             Err(Failure::local(format!("can't print: {error}")))
         }
@@ -275,6 +319,7 @@ mod tests {
             format,
             zone: TimeZone::UTC,
             headed: true,
+            refuses_line_breaks: false,
             terminal,
         };
         let mut out = Vec::new();

@@ -189,13 +189,6 @@ impl Run<'_, '_> {
         }
         let offset = match self.args.from {
             Some(Start::Offset(offset)) if offset > 0 => Some(offset),
-            Some(Start::Timestamp(ms)) if first && ms > jiff::Timestamp::now().as_millisecond() => {
-                self.args.warn(&format!(
-                    "the --from time {} is in the future: reading starts with the next record that is published",
-                    start::shown(ms)
-                ));
-                None
-            }
             _ => None,
         };
         if !self.args.until_end && self.newest.is_none() && offset.is_none() {
@@ -326,6 +319,9 @@ impl Run<'_, '_> {
             records = newest.into_records();
         }
         records.truncate(self.out.left);
+        let printable = self
+            .printer
+            .keep_printable(&mut records, |(_, record)| record);
         // Look up all Kafka-specific details before adding any record to the output buffer. A
         // signal can cancel this future during a lookup, and no unwritten records may be left in
         // the buffer then.
@@ -341,6 +337,6 @@ impl Run<'_, '_> {
                 |out: &mut Vec<u8>| self.printer.print(out, record, form.as_ref(), *replica);
             self.out.add(record.partition, record.offset, print)?;
         }
-        self.out.flush(records.len()).await
+        self.out.flush(records.len()).await.and(printable)
     }
 }

@@ -134,11 +134,12 @@ impl Run<'_> {
                 self.stop_at_until(&mut polled);
             }
             polled.records.truncate(out.left);
+            let printable = printer.keep_printable(&mut polled.records, |it| &it.record);
             for SelectedRecord { topic, record, .. } in &polled.records {
                 let print = |text: &mut Vec<u8>| printer.print_with_topic(text, topic, record);
                 out.add(record.partition, record.offset, print)?;
             }
-            out.flush(polled.records.len()).await?;
+            out.flush(polled.records.len()).await.and(printable)?;
 
             // The next poll counts all of these records as processed, so it must wait for them.
             let is_last = out.left == 0 || (self.args.until_end && self.is_at_end(&polled.topics));

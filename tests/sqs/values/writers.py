@@ -42,7 +42,7 @@ def write_cli(site: Deployment, topic: str, samples: list[Sample]) -> list[Sampl
     for sample in samples:
         # An argument has no zero bytes, and a mark at the start of the input names its encoding.
         is_plain = sample.value is not None and sample.key.startswith(b"key-") and not sample.value.startswith("\ufeff".encode())
-        if is_plain and (sample.kind, sample.value) != ("json", b"null"):
+        if is_plain:
             option = {"text": "--text", "json": "--json", "binary": "--bytes"}[sample.kind]
             run_cli(site, "publish", topic, "--quiet", "--whole", option, "--key", sample.key.decode(), given=sample.value)
         else:

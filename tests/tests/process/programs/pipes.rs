@@ -31,17 +31,22 @@ async fn rest(cluster: &Cluster, topic: &str) -> Vec<u32> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn subscribe_commits_only_what_has_left_the_pipe() {
+async fn subscribe_commits_only_what_the_reader_has_read_past() {
     let cluster = CLUSTER.get().await;
-    // The readers below use bash's `read`, which consumes one byte at a time, and so leaves all
-    // later lines in the pipe. `read -t 0` consumes nothing, and only checks whether input is
-    // available.
+    // Bash's `read` consumes one line, and `read -t 0` nothing. `head` and `sed` read far ahead.
     let reads_nothing = "until read -t 0; do sleep 0.01; done";
-    for (count, options, reader, first) in [
-        (300, "", reads_nothing, 1),
-        (300, "--until-end", reads_nothing, 1),
-        (300, "--max 300", "read a; read b", 3),
-        (30_000, "", "for n in $(seq 1500); do read a; done", 1_501),
+    for (count, options, reader, finished) in [
+        (300, "", reads_nothing, 0..=0),
+        (300, "--until-end", reads_nothing, 0..=0),
+        (300, "--max 300", "read a; read b", 0..=2),
+        (300, "", "head -1", 0..=1),
+        (30_000, "", "sed 1500q", 1..=1_500),
+        (
+            30_000,
+            "",
+            "for n in $(seq 1500); do read a; done",
+            1..=1_500,
+        ),
     ] {
         let topic = numbers(&cluster, count).await;
         succeed(
@@ -50,10 +55,10 @@ async fn subscribe_commits_only_what_has_left_the_pipe() {
         )
         .await;
         let rest = rest(&cluster, &topic).await;
+        let committed = rest.first().map_or(count, |first| first - 1);
         assert!(
-            rest == Vec::from_iter(first..=count),
-            "{options} | {reader}: continues at {:?}",
-            rest.first()
+            finished.contains(&committed) && rest == Vec::from_iter(committed + 1..=count),
+            "{options} | {reader}: {committed} are committed"
         );
     }
 }
@@ -100,7 +105,7 @@ async fn subscribe_stops_on_sigterm_while_its_pipe_is_full() {
     soon(lines.next_line()).await.unwrap();
     terminate(&reader);
     assert!(soon(reader.wait()).await.unwrap().success());
-    assert_eq!(rest(&cluster, &topic).await, Vec::from_iter(2..=300));
+    assert_eq!(rest(&cluster, &topic).await, Vec::from_iter(1..=300));
 }
 
 /// Processes the group's remaining jobs, and returns the attempt number of each job, one per line.

@@ -164,6 +164,51 @@ async fn a_json_null_is_copied_from_every_command_that_prints_records() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_the_option_tombstone_deletes_a_key() {
+    let cluster = CLUSTER.get().await;
+    let topic = Topic::create(&cluster, json!({})).await;
+    topic.run("publish {} --key k --json null").await;
+    topic.run("publish {} --key k --tombstone").await;
+    assert_eq!(topic.consume().await, [Some(b"null".to_vec()), None]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_line_break_in_a_value_is_never_changed_by_default() {
+    let cluster = CLUSTER.get().await;
+    let topic = Topic::create(&cluster, json!({"compact": true})).await;
+    for (key, value) in [("a", "one"), ("b", "two\nlines")] {
+        topic.publish(json!({"key": key, "value": value})).await;
+    }
+    assert_eq!(topic.printed("get {} b").await, "two\nlines\n");
+
+    for selector in ["{}", "{}*"] {
+        let file = std::fs::File::create(cluster.dir().join(&topic.name).join("out")).unwrap();
+        let line = format!(
+            "subscribe {selector} --group {{}}-{} --until-end",
+            selector.len()
+        );
+        let child = topic
+            .command(&line)
+            .stdout(file)
+            .stderr(Stdio::piped())
+            .spawn();
+        let stopped = child.unwrap().wait_with_output().await.unwrap();
+        assert!(
+            errors(&stopped).contains("0:1 has a line break"),
+            "{stopped:?}"
+        );
+
+        let rest = topic.printed(&format!("{line} -o value")).await;
+        assert!(
+            rest.ends_with("\"two\\nlines\"\n") && !rest.contains("one"),
+            "{rest}"
+        );
+    }
+    let history = topic.command("history {} b").output().await.unwrap();
+    assert!(errors(&history).contains("line break"), "{history:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_command_gets_the_exact_bytes_in_every_format() {
     let cluster = CLUSTER.get().await;
     let sent: [&[u8]; 5] = [b" [1]\n", b"\"Smith\"", b"1.10", b"null", b"\xff"];
