@@ -337,8 +337,10 @@ pub const WORK_RETRY_MS: u64 = 1_000;
 /// Default upper limit of a job's retry delay, in milliseconds. The delay grows with each further
 /// failure of the job.
 pub const WORK_RETRY_MS_MAX: u64 = 600_000;
-/// Maximum retry delay that a worker or a group may request, in milliseconds: one day.
-pub const WORK_DELAY_MS_MAX: u64 = 86_400_000;
+/// Maximum delay of a group's backoff, in milliseconds: one day.
+pub const WORK_BACKOFF_MS_MAX: u64 = 86_400_000;
+/// Maximum delay of a retry or a snooze that a worker may request, in milliseconds: 365 days.
+pub const WORK_DELAY_MS_MAX: u64 = 365 * 86_400_000;
 /// Maximum value of a work queue's `rate_limit` setting, in jobs per period.
 pub const WORK_RATE_LIMIT_MAX: u32 = 1_000_000;
 /// Default period of a work queue's rate limit, in milliseconds.

@@ -147,7 +147,7 @@ fn delay(text: &str) -> Result<Duration, String> {
     let most = Duration::from_millis(WORK_DELAY_MS_MAX);
     time_or_zero(text).and_then(|delay| {
         if delay > most {
-            Err("the maximum is 1d".to_owned())
+            Err("the maximum is 365d".to_owned())
         } else {
             Ok(delay)
         }

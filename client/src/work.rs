@@ -68,7 +68,7 @@ pub struct Verdicts {
     /// The failure reason for `retry` and `dead`. The first 256 bytes are stored with a dead
     /// letter.
     pub reason: Option<String>,
-    /// The delay before the records in `retry` are redelivered, at most one day. The default is 1
+    /// The delay before the records in `retry` are redelivered, at most a year. The default is 1
     /// s, multiplied by four after each further failure.
     pub delay: Option<Duration>,
 }
@@ -257,7 +257,7 @@ impl Worker {
         self.transport.json(self.acknowledgement(verdicts)).await
     }
 
-    /// Puts records back into the queue for `delay`, at most one day, without counting an attempt.
+    /// Puts records back into the queue for `delay`, at most a year, without counting an attempt.
     ///
     /// # Errors
     /// `UNSUPPORTED` or `VALIDATION_FAILED` while a broker runs release 0.3.0. Otherwise as for

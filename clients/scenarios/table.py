@@ -121,8 +121,7 @@ def failing_consumer(actor: Actor) -> Faults:
     consumer = actor.start("consume")
     consumer.prints("2")
     consumer.process.wait(TIMEOUT)
-    # The CLI cannot know what its reader does with a line that has left the pipe.
-    assert topic.finished(topic.readers) <= (4 if actor.client == "cli" else 3)
+    assert topic.finished(topic.readers) <= 3
     assert not topic.group(topic.readers).get("members")
     yield from ()
 

@@ -114,6 +114,9 @@ pub struct CommitOffset {
     /// transaction commits. Requires `Feature::Transactions`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transaction: Option<InTransaction>,
+    /// The time of the commit, in milliseconds since 1970. Requires `Feature::Release0_6`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at_ms: Option<i64>,
 }
 
 /// A request to a group coordinator, in the form in which it is sent. Callers build requests with
@@ -388,6 +391,9 @@ pub struct Joined {
     /// consumer committed its start position before the first record.
     #[serde(default)]
     pub positioned: Vec<u32>,
+    /// When the reader began to read each partition, if the topic was ever compacted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub begun_ms: Vec<(u32, i64)>,
     /// The membership ends unless it is renewed within this many milliseconds.
     pub session_timeout_ms: u64,
     /// Whether a joining Kafka member's assignment still depends on another Kafka member, which
@@ -630,6 +636,7 @@ mod tests {
                 .zip(offsets)
                 .filter_map(|(partition, offset)| offset.map(|_| partition))
                 .collect(),
+            begun_ms: Vec::new(),
             session_timeout_ms: 0,
             is_waiting: false,
         }

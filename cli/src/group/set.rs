@@ -14,7 +14,7 @@ use pubsub_core::filter::parse_condition;
 use pubsub_core::group::work::Condition;
 use pubsub_core::ids::{GroupId, InvalidName, TopicName};
 use pubsub_core::limits::{
-    WORK_ACK_WAIT_MS, WORK_ATTEMPTS_MAX, WORK_DELAY_MS_MAX, WORK_RATE_LIMIT_MAX,
+    WORK_ACK_WAIT_MS, WORK_ATTEMPTS_MAX, WORK_BACKOFF_MS_MAX, WORK_RATE_LIMIT_MAX,
     WORK_RATE_PERIOD_MS_DEFAULT, WORK_RATE_PERIOD_MS_MAX,
 };
 use pubsub_core::selector::Selector;
@@ -34,7 +34,7 @@ Examples:
   pubsub group set mailers --topic orders --filter none --dead-letter-topic none
   pubsub group set mailers --topic orders --from latest       run this before the group's first worker starts
   pubsub group set mailers --topic 'orders.*' --max-attempts 5
-  pubsub group set alerts --topic orders.dead --dead-letters all
+  pubsub group set mailers --topic orders.dead --dead-letters all
   pubsub group describe mailers                               shows the settings
 
 These settings apply when the group processes the topic as a work queue, in which workers acknowledge each
@@ -185,7 +185,7 @@ fn backoff_ms(text: &str) -> Result<u64, &'static str> {
     let ms = time_or_zero(text)
         .ok()
         .and_then(|delay| u64::try_from(delay.as_millis()).ok());
-    ms.filter(|ms| *ms <= WORK_DELAY_MS_MAX)
+    ms.filter(|ms| *ms <= WORK_BACKOFF_MS_MAX)
         .ok_or("use a time from 0 to 1d, such as 500ms or 5m")
 }
 

@@ -27,9 +27,9 @@ enum Then {
 
 impl Failed {
     /// Redelivers the record after `delay`, unless this was its last attempt. A delay of more than
-    /// a day is shortened to one day, with a warning.
+    /// a year is shortened to one year, with a warning.
     pub fn retry_after(delay: Duration, reason: impl Display) -> Self {
-        let delay = Some(at_most_one_day(delay));
+        let delay = Some(at_most_a_year(delay));
         Self {
             then: Then::Retry { delay },
             ..Self::from(reason)
@@ -37,12 +37,12 @@ impl Failed {
     }
 
     /// Redelivers the record after `delay`, without counting the attempt. Later records with the
-    /// same key keep waiting. A delay of more than a day is shortened to one day, with a warning.
+    /// same key keep waiting. A delay of more than a year is shortened to one year, with a warning.
     ///
     /// While the cluster does not support snoozing, the worker logs a warning and retries the
     /// record after `delay`, which counts the attempt.
     pub fn snooze(delay: Duration) -> Self {
-        let delay = at_most_one_day(delay);
+        let delay = at_most_a_year(delay);
         Self {
             then: Then::Snooze { delay },
             ..Self::from("the handler snoozed the record")
@@ -153,10 +153,10 @@ impl Failed {
 }
 
 /// Limits a delay to what brokers accept. They reject a longer one, and that would stop the worker.
-fn at_most_one_day(delay: Duration) -> Duration {
+fn at_most_a_year(delay: Duration) -> Duration {
     let longest = Duration::from_millis(WORK_DELAY_MS_MAX);
     if delay > longest {
-        tracing::warn!(?delay, "a record can be delayed by at most one day");
+        tracing::warn!(?delay, "a record can be delayed by at most a year");
     }
     delay.min(longest)
 }
@@ -189,10 +189,12 @@ mod tests {
     }
 
     #[test]
-    fn a_retry_delay_of_two_days_becomes_one_day() {
+    fn a_retry_delay_is_kept_up_to_a_year() {
         let day = Duration::from_secs(86_400);
-        let verdicts = Failed::retry_after(2 * day, "closed").verdict("0:1:2".to_owned());
-        assert_eq!(verdicts.delay, Some(day));
+        for (asked, sent) in [(2 * day, 2 * day), (Duration::MAX, 365 * day)] {
+            let verdicts = Failed::retry_after(asked, "closed").verdict("0:1:2".to_owned());
+            assert_eq!(verdicts.delay, Some(sent));
+        }
     }
 
     #[test]

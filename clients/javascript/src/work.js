@@ -27,20 +27,20 @@ import { fromTaken } from './records.js';
  * @property {Receipts} [release] They were not processed: they are redelivered at once, and no attempt is counted.
  * @property {Receipts} [back] The former name of `release`.
  * @property {Receipts} [snooze] They are redelivered after `snoozeMs`, and no attempt is counted.
- * @property {number} [snoozeMs] Required with `snooze`: after how long, a day at most.
+ * @property {number} [snoozeMs] Required with `snooze`: after how long, a year at most.
  * @property {string} [reason] Why, for `retry` and `dead`.
- * @property {number} [delayMs] For `retry`: after how long, a day at most. Otherwise the group's backoff applies.
+ * @property {number} [delayMs] For `retry`: after how long, a year at most. Otherwise the group's backoff applies.
  */
 
 /** How much longer than for records an answer is waited for: the group's coordinator may be away for 4 s. */
 const ANSWER_SLACK_MS = 5_000;
 /** Brokers keep so many bytes of a reason. */
 const REASON_MAX = 256;
-const DELAY_MAX_MS = 86_400_000;
+const DELAY_MAX_MS = 365 * 86_400_000;
 /** @type {import('./options.js').Kind} */
 const ANY_DELAY = [(value) => Number(value) >= 0, 'a number of milliseconds'];
 /** @type {import('./options.js').Kind} */
-const DELAY = [(value) => ANY_DELAY[0](value) && Number(value) <= DELAY_MAX_MS, 'a number of milliseconds, at most one day'];
+const DELAY = [(value) => ANY_DELAY[0](value) && Number(value) <= DELAY_MAX_MS, 'a number of milliseconds, at most a year'];
 /** @type {import('./options.js').Kind} */
 const RECEIPTS = [(value) => typeof value === 'object' && Symbol.iterator in value, 'an array of records'];
 const RESULTS = { done: RECEIPTS, retry: RECEIPTS, dead: RECEIPTS, renew: RECEIPTS, release: RECEIPTS, back: RECEIPTS };
@@ -56,8 +56,8 @@ const TAKE = { maxRecords: WHOLE, waitMs: WAIT, priority: FLAG, ackWaitMs: WHOLE
 const BLOCKING_SETTINGS = ['max_in_flight', 'rate_limit'];
 
 /**
- * Thrown by a handler: the record is to be tried again, after `delayMs` if that is given. A delay of more than a day is shortened to one
- * day, with a warning.
+ * Thrown by a handler: the record is to be tried again, after `delayMs` if that is given. A delay of more than a year is shortened to one
+ * year, with a warning.
  */
 export class Retry extends Error {
   /** @param {string} [reason] @param {{ delayMs?: number }} [when] */
@@ -88,7 +88,7 @@ export class Release extends Error {
 
 /**
  * Thrown by a handler: the record is redelivered after `delayMs`, and no attempt is counted. Later records with the same key keep waiting.
- * A delay of more than a day is shortened to one day, with a warning.
+ * A delay of more than a year is shortened to one year, with a warning.
  *
  * While the cluster does not support snoozing, the worker logs a warning and retries the record after `delayMs`, which counts the attempt.
  */
@@ -158,7 +158,7 @@ function retried(receipt, reason, requestedMs) {
   const said = { retry: [receipt], reason };
   if (!ANY_DELAY[0](requestedMs)) return { said };
   if (DELAY[0](requestedMs)) return { said: { ...said, delayMs: Number(requestedMs) } };
-  const warning = `a record can be delayed by at most one day: using ${DELAY_MAX_MS} ms instead of ${requestedMs} ms`;
+  const warning = `a record can be delayed by at most a year: using ${DELAY_MAX_MS} ms instead of ${requestedMs} ms`;
   return { said: { ...said, delayMs: DELAY_MAX_MS }, warning };
 }
 

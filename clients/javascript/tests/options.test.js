@@ -55,7 +55,7 @@ test('a value that an option does not take is refused', async () => {
     [() => client.work('t', 'g', () => {}, { signal: new AbortController() }), /expected an AbortSignal/],
     [() => client.ack('t', 'g', { done: '0:1:2' }), /done of ack is "0:1:2": expected an array of records/],
     [() => client.ack('t', 'g', { done: [{ offset: 1 }] }), /an object is neither a record from take nor a receipt/],
-    [() => client.ack('t', 'g', { retry: ['0:1:2'], delayMs: 1e9 }), /at most one day/],
+    [() => client.ack('t', 'g', { retry: ['0:1:2'], delayMs: 1e11 }), /at most a year/],
     [() => new Retry('busy', { delay: 5 }), /did you mean delayMs\?/],
     [() => new Client(), /no broker address was given/],
     [() => new Client({ brokers: ['a:1'] }), /no broker address was given/],

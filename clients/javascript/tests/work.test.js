@@ -419,19 +419,19 @@ test('a work timeout beyond the range of timers does not expire at once', option
   assert.deepEqual(aborted, [false]);
 });
 
-test('a retry delay of two days becomes one day, with a warning', options, async () => {
+test('a retry delay of two years becomes one year, with a warning', options, async () => {
   const topic = await topicOf(['job']);
   const abort = new AbortController();
   const handle = () => {
     abort.abort();
-    throw new Retry('closed for the weekend', { delayMs: 2 * 86_400_000 });
+    throw new Retry('closed', { delayMs: 730 * 86_400_000 });
   };
   await client.work(topic, groupOf(topic), handle, { signal: abort.signal });
   const jobs = [];
   for await (const job of client.admin.jobs(groupOf(topic), topic)) jobs.push(job);
   const seen = jobs.map((job) => [job.lastError, Math.round((job.nextAttemptMs - Date.now()) / 3_600_000)]);
-  assert.deepEqual(seen, [['closed for the weekend', 24]]);
-  assert.match(lines.join('\n'), /at most one day: using 86400000 ms instead of 172800000 ms/);
+  assert.deepEqual(seen, [['closed', 365 * 24]]);
+  assert.match(lines.join('\n'), /at most a year: using 31536000000 ms instead of 63072000000 ms/);
 });
 
 for (const isStopping of [false, true]) {
@@ -446,9 +446,8 @@ for (const isStopping of [false, true]) {
 
     const { value: job } = await client.admin.jobs(groupOf(topic), topic).next();
     const hours = Math.round((job.nextAttemptMs - Date.now()) / 3_600_000);
-    assert.deepEqual([job.offset, job.state, job.attempts, hours], [0, 'waiting', 0, 24]);
+    assert.deepEqual([job.offset, job.state, job.attempts, hours], [0, 'waiting', 0, 48]);
     const logged = lines.filter((line) => line.includes(topic)).join('\n');
-    assert.match(logged, /at most one day/);
     assert.doesNotMatch(logged, /could not snooze/);
   });
 }

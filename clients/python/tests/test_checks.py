@@ -71,7 +71,7 @@ def test_an_option_that_there_is_not_is_refused_and_the_nearest_one_named(
         (lambda client: client.take("t", "g", max_records=0), "use 1 to 1000"),
         (lambda client: client.ack("t", "g", done="0:1:2"), "done is '0:1:2': expected a list of records"),
         (lambda client: client.ack("t", "g", done=[Record("t", 0, 0, 0, None, 1)]), "expected a string"),
-        (lambda client: client.ack("t", "g", retry=["0:1:2"], delay=90_000), "the unit is seconds, use 0 to 86400"),
+        (lambda client: client.ack("t", "g", retry=["0:1:2"], delay=90_000_000), "the unit is seconds, use 0 to 31536000"),
         (lambda client: Retry("busy", delay=-1), "delay is -1"),
         (lambda client: client.producer("t").publish_many("text"), "a single value of type str: pass a list"),
         (lambda client: client.producer("t").publish_many({"n": 1}), "a single value of type dict"),

@@ -141,15 +141,15 @@ def test_a_worker_ends_before_hung_threads_exhaust_its_process(client, topic, ne
         client.work(topic, group_of(topic), lambda record: never.wait(30), work_timeout=0.2)
 
 
-def test_a_retry_delay_of_two_days_becomes_one_day_with_a_warning(client, topic, caplog):
+def test_a_retry_delay_of_two_years_becomes_one_year_with_a_warning(client, topic, caplog):
     client.producer(topic).publish("job")
     stop = threading.Event()
 
     def handle(record):
         stop.set()
-        raise Retry("closed for the weekend", delay=2 * 86_400)
+        raise Retry("closed", delay=730 * 86_400)
 
     client.work(topic, group_of(topic), handle, stop=stop)
     [job] = client.admin.jobs(group_of(topic), topic)
-    assert (job.last_error, round((job.next_attempt_ms / 1000 - time.time()) / 3600)) == ("closed for the weekend", 24)
-    assert "at most one day" in caplog.text
+    assert (job.last_error, round((job.next_attempt_ms / 1000 - time.time()) / 3600)) == ("closed", 365 * 24)
+    assert "at most a year" in caplog.text

@@ -156,8 +156,7 @@ def test_a_snooze_spends_an_attempt_only_if_the_brokers_reject_it(
 
     [job] = client.admin.jobs(group_of(topic), topic)
     hours = round((job.next_attempt_ms / 1000 - time.time()) / 3600)
-    assert (job.offset, job.state, job.attempts, hours) == (0, "waiting", 0, 24)
-    assert "at most one day" in caplog.text
+    assert (job.offset, job.state, job.attempts, hours) == (0, "waiting", 0, 48)
     assert "could not snooze" not in caplog.text
 
 

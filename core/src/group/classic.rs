@@ -372,6 +372,7 @@ impl Members {
                         instance: instance.clone().flatten(),
                         annotation: annotations.get(index).cloned(),
                         transaction: *transaction,
+                        at_ms: None,
                     })
                 };
                 Ok(offsets.iter().enumerate().map(commit).collect())

@@ -71,6 +71,10 @@ pub(super) struct Finished {
     pub(super) by: Option<ConsumerId>,
     #[serde(default, skip_serializing_if = "Annotation::is_empty")]
     pub(super) annotation: Annotation,
+    /// The time of the first commit since the reader last went back. Tombstones that expire later
+    /// may be those of records that it has read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) begun_ms: Option<i64>,
 }
 
 impl Finished {
@@ -81,6 +85,7 @@ impl Finished {
             member_epoch: 0,
             by: None,
             annotation: Annotation::default(),
+            begun_ms: None,
         }
     }
 

@@ -322,6 +322,10 @@ pub struct Peek {
     /// The group's other topics whose dead letters go to the scanned topic.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dead_letters_of: Vec<TopicName>,
+    /// Whether no queue of the group dead-letters into the scanned topic. The group can only have
+    /// come for other groups' dead letters then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_observer: bool,
     /// What the coordinator does with the result.
     #[serde(skip)]
     pub purpose: Purpose,

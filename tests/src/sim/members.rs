@@ -396,6 +396,7 @@ impl World {
             annotation: (member.is_subscriber || member.assigning.is_some())
                 .then(Annotation::default),
             transaction: None,
+            at_ms: None,
         });
         let ticket = self.note_ask(
             which,

@@ -427,6 +427,7 @@ impl World {
                         producer_id: producer.id,
                         number,
                     }),
+                    at_ms: None,
                 });
                 self.send_to_groups(purpose, request.envelope);
             }

@@ -65,7 +65,20 @@ async fn a_read_from_latest_or_a_future_time_starts_after_every_acknowledged_rec
             assert_eq!(page["next_offset"], offset + 1, "from={from}");
         }
     };
-    join_all(["latest", "2100-01-01T00:00:00Z"].map(check)).await;
+    // A client's clock may be a little ahead.
+    let soon = jiff::Timestamp::now() + jiff::SignedDuration::from_secs(55);
+    join_all(["latest", &soon.to_string()].map(check)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_far_in_the_future_is_refused() {
+    let cluster = CLUSTER.get().await;
+    let topic = Topic::create(&cluster, 1, "future", "rf=3").await;
+    for path in ["records", "stream"] {
+        let url = topic.url(1, &format!("{path}?from=2100-01-01T00:00:00Z"));
+        let refusal = Http::new().get(&url).await.unwrap().expect(422);
+        assert!(refusal.to_string().contains("in the future"), "{refusal}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

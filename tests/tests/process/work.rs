@@ -256,11 +256,7 @@ async fn a_record_whose_workers_fall_silent_is_dead_after_the_last_try_and_those
             .contains("within 1 s"),
         "{headers}"
     );
-    // A group that takes jobs from a dead-letter topic gets only its own dead letters: the jobs
-    // that this group failed to process in the source topic.
     let letters = Topic::named(&cluster, &format!("{}.dead", topic.name));
-    let other = Group::of(&letters);
-    assert!(offsets(&other.take(1, 1, 0).await).is_empty());
     let own = Group {
         name: group.name.clone(),
         ..Group::of(&letters)

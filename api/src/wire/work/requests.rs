@@ -157,7 +157,7 @@ pub struct AckBody {
     /// Receipts of records to redeliver after `snooze_ms`, without counting an attempt.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub snooze: Vec<String>,
-    /// Delay in ms before the records in `snooze` are redelivered, at most 86400000. Required with `snooze`.
+    /// Delay in ms before the records in `snooze` are redelivered, at most 365 days. Required with `snooze`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snooze_ms: Option<u64>,
 }

@@ -155,9 +155,9 @@ plain_settings! {
     dead_letters: level 8;
     paused: level 8;
     max_in_flight: level 8;
-    backoff_initial_ms: level 8, 0..=limits::WORK_DELAY_MS_MAX;
+    backoff_initial_ms: level 8, 0..=limits::WORK_BACKOFF_MS_MAX;
     backoff_multiplier: level 8;
-    backoff_max_ms: level 8, 0..=limits::WORK_DELAY_MS_MAX;
+    backoff_max_ms: level 8, 0..=limits::WORK_BACKOFF_MS_MAX;
     backoff_jitter_percent: level 9, 0..=100;
     rate_limit: level 9, 0..=limits::WORK_RATE_LIMIT_MAX.into();
     rate_period_ms: level 9, 1..=limits::WORK_RATE_PERIOD_MS_MAX;

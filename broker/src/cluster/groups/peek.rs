@@ -10,7 +10,7 @@ use bytes::Bytes;
 use pubsub_core::control::image::Image;
 use pubsub_core::filter::{conditions_hold, header_texts};
 use pubsub_core::group::work::dead_letters::{
-    GROUP_HEADER, has_valid_mark, is_for_another_group, original_offset,
+    GROUP_HEADER, has_valid_mark, is_dead_letter_in, is_for_another_group, original_offset,
 };
 use pubsub_core::group::work::{Condition, Found, Peek, hash_of_key};
 use pubsub_core::ids::{BrokerId, Offset, TopicName};
@@ -186,7 +186,9 @@ fn scan(batches: &[Batch], offsets: Range<Offset>, peek: &Peek, topic: &TopicNam
             let valid_mark = has_valid_mark(&headers, producer, partition, record.offset);
             let (sources, group) = (&peek.dead_letters_of, &peek.group);
             let original = original_offset(&headers, valid_mark, peek.place, group);
+            let is_observed = peek.is_observer && is_dead_letter_in(&headers, topic);
             if peek.dead_letters.is_own()
+                && !is_observed
                 && is_for_another_group(&headers, valid_mark, topic, sources, group)
             {
                 extend(&mut found.skipped_dead_letters, record.offset);

@@ -188,6 +188,8 @@ struct Fields<'a> {
     kafka: Option<&'a RawValue>,
     json_null: Option<&'a RawValue>,
     records: Option<AtMost<Fields<'a>, JSON_RECORDS_MAX>>,
+    has_partition: bool,
+    has_offset: bool,
     /// The name of the first unknown field.
     unknown: Option<Cow<'a, str>>,
 }
@@ -237,6 +239,8 @@ impl<'de> Visitor<'de> for FieldsVisitor {
                 }
                 other => {
                     map.next_value::<IgnoredAny>()?;
+                    fields.has_partition |= other == "partition";
+                    fields.has_offset |= other == "offset";
                     // Two kinds of unknown field are ignored. The fields `partition`, `offset` and
                     // `ts_ms` are ignored so that a record from a read response can be republished
                     // unchanged. Names that start with an underscore are ignored because some
@@ -270,6 +274,10 @@ impl<'a> Fields<'a> {
                 meant.as_deref().unwrap_or(".")
             );
             return Err(fault(UNKNOWN_FIELD, name, &msg));
+        }
+        // Without an offset, the record was not read, so its author means to choose the partition.
+        if self.has_partition && !self.has_offset {
+            return Err(fault(UNKNOWN_FIELD, "partition", PARTITION));
         }
         let msg = "the record has no value field: add one (null is allowed)";
         let value = self.value.ok_or_else(|| fault("missing", "value", msg))?;
@@ -344,6 +352,10 @@ impl<'a> Fields<'a> {
 
     /// Rejects fields next to a `records` array, because they would belong to none of the records.
     fn check_empty(&self) -> ServiceResult<()> {
+        if self.has_partition {
+            let at = ["body", "partition"];
+            return Err(ServiceError::field(UNKNOWN_FIELD, &at, PARTITION));
+        }
         let given = [
             self.value,
             self.key,
@@ -368,6 +380,7 @@ impl<'a> Fields<'a> {
     }
 }
 
+const PARTITION: &str = "to choose the partition, use the query parameter partition";
 const BASE64: &str = "not standard base64 with padding";
 const KAFKA: &str = "the kafka field must be an object with the field timestamp_ms; its optional fields are \
     text, json_null and header_order";
@@ -578,6 +591,16 @@ mod tests {
                 .contains("body.records.1.kye")
         );
         assert!(said(r#"{"records":[{"value":1}],"key":"a"}"#).contains("body.key"));
+    }
+
+    #[test]
+    fn a_partition_in_the_body_is_refused_rather_than_ignored() {
+        for body in [
+            r#"{"partition":2,"value":1}"#,
+            r#"{"partition":2,"records":[{"value":1}]}"#,
+        ] {
+            assert_eq!(refused(body.as_bytes()).1, ["body", "partition"]);
+        }
     }
 
     #[test]

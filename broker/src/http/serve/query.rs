@@ -2,7 +2,7 @@
 //! errors are reported together.
 
 use crate::service::error::{ServiceError, ServiceResult};
-use crate::service::read::offsets::parse_start;
+use crate::service::read::offsets::{has_passed, parse_start};
 use pubsub_core::filter::{self, Filter};
 use pubsub_core::limits::{POLL_BYTES_MAX, POLL_RECORDS_MAX};
 use pubsub_core::peer::Start;
@@ -161,7 +161,8 @@ impl<'a> Query<'a> {
     /// Parses the parameter `name` as the position at which to start reading. The default is the
     /// earliest record. Records a validation error if the value is invalid.
     pub(crate) fn start(&mut self, name: &str) -> Start {
-        parse_start(self.text(name).unwrap_or("earliest")).unwrap_or_else(|msg| {
+        let start = parse_start(self.text(name).unwrap_or("earliest"));
+        start.and_then(has_passed).unwrap_or_else(|msg| {
             self.fault("value_error", name, msg);
             Start::Earliest
         })

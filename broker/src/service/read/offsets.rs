@@ -1,5 +1,6 @@
 //! Resolves a reader's start position (a keyword, an offset or a time) to an offset.
 
+use crate::clock::trusted_ms;
 use crate::cluster::time_search::first_since;
 use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};
@@ -79,6 +80,25 @@ pub(crate) fn parse_start(text: &str) -> Result<Start, String> {
     let time: Option<jiff::Timestamp> = text.parse().ok().or_else(blank);
     time.map(|time| Start::Timestamp(time.as_millisecond()))
         .ok_or_else(|| STARTS.to_owned())
+}
+
+/// Refuses a reader's start in the future, because it would get the records before that time.
+///
+/// # Errors
+/// A message that says how far ahead the time is.
+pub(crate) fn has_passed(start: Start) -> Result<Start, String> {
+    const CLOCKS_DIFFER_MS: i64 = 60_000;
+    let ahead_ms = match start {
+        Start::Timestamp(ms) => ms.saturating_sub(trusted_ms()),
+        Start::Offset(_) | Start::Earliest | Start::Latest => 0,
+    };
+    if ahead_ms > CLOCKS_DIFFER_MS {
+        let minutes = ahead_ms / 60_000;
+        return Err(format!(
+            "the time is {minutes} min in the future: check its time zone, or use latest"
+        ));
+    }
+    Ok(start)
 }
 
 /// Returns whether the offset of a start position depends on the replica's high watermark.

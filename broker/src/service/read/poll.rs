@@ -55,9 +55,20 @@ pub(crate) struct Assignment {
     pub(crate) cursors: Vec<Cursor>,
     /// The partitions in which even offset 0 is a position that the reader had, and not a new start.
     resumed: BTreeSet<TopicPartition>,
+    /// When a reader with committed offsets began to read each compacted partition.
+    begun_ms: BTreeMap<TopicPartition, i64>,
     pub(crate) member_epochs: BTreeMap<TopicId, u64>,
     /// Why a topic, or one of its partitions, has no cursor.
     pub(crate) errors: BTreeMap<TopicId, ServiceError>,
+}
+
+impl Assignment {
+    fn note_beginnings(&mut self, topic: TopicId, begun_ms: &[(u32, i64)]) {
+        for &(partition, ms) in begun_ms {
+            self.begun_ms
+                .insert(TopicPartition { topic, partition }, ms);
+        }
+    }
 }
 
 /// A poll in progress, and then its result.
@@ -121,6 +132,7 @@ impl<'a> Poll<'a> {
             }
             check_offsets(&self.topics, &filled)?;
             self.note_deleted(&filled);
+            Box::pin(self.note_expired_tombstones(&filled)).await;
             if let Some(position) = &mut self.position {
                 for (cursor, page) in &filled.pages {
                     position.set(cursor.at.topic, page.partition, Some(page.from));

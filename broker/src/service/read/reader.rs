@@ -1,6 +1,7 @@
 //! What all readers over HTTP have in common, whether they poll or stream, and whether they read one
 //! topic or a selector: how they select topics, join, read and commit.
 
+use crate::clock::trusted_ms;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, consumer_required, group as group_error};
@@ -228,6 +229,8 @@ impl<'a> ReaderSession<'a> {
     ) -> ServiceResult<i64> {
         let who = self.who;
         let scoped = self.cx.own_consumer(&who.reader)?;
+        let image = self.service.current_image();
+        let stores_time = image.is_some_and(|image| image.has(Feature::Release0_6));
         let commit = CommitOffset {
             reader: scoped
                 .clone()
@@ -242,6 +245,7 @@ impl<'a> ReaderSession<'a> {
             instance: who.instance.clone(),
             annotation: None,
             transaction: None,
+            at_ms: stores_time.then(trusted_ms),
         };
         self.service.group(requests::commit(commit), until).await
     }
@@ -278,6 +282,7 @@ pub(in crate::service) fn without_offsets(topic: &Topic) -> Joined {
         partitions: (0..topic.partitions()).map(|no| (no, -1)).collect(),
         by_others: Vec::new(),
         positioned: Vec::new(),
+        begun_ms: Vec::new(),
         session_timeout_ms: 0,
         is_waiting: false,
     }

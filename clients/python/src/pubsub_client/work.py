@@ -22,7 +22,7 @@ _LOG = logging.getLogger("pubsub_client")
 #: How much longer than for records an answer is waited for, in seconds: the group's coordinator may be away for 4.
 _ANSWER_SLACK = 5.0
 #: Longest delay that brokers take, in seconds.
-_DELAY_MAX = 86_400
+_DELAY_MAX = 365 * 86_400
 #: Longest visibility timeout that brokers take, in seconds.
 _ACK_WAIT_MAX = 43_200
 #: Brokers keep so many bytes of a reason.
@@ -33,7 +33,7 @@ _BLOCKING_SETTINGS = ("max_in_flight", "rate_limit")
 
 class Retry(Exception):
     """Raised by a handler: the record is to be tried again, after so many seconds if `delay` is given, and otherwise after the
-    group's backoff. A delay of more than a day is shortened to one day, with a warning."""
+    group's backoff. A delay of more than a year is shortened to one year, with a warning."""
 
     #: For subclasses that do not call this constructor.
     delay: Optional[float] = None
@@ -62,7 +62,7 @@ class Release(Exception):
 
 class Snooze(Release):
     """Raised by a handler: the record is redelivered after `delay` seconds, and no attempt is counted. Later records with the same key
-    keep waiting. A delay of more than a day is shortened to one day, with a warning.
+    keep waiting. A delay of more than a year is shortened to one year, with a warning.
 
     While the cluster does not support snoozing, the worker logs a warning and retries the record after `delay`, which counts the attempt.
     """
@@ -92,7 +92,7 @@ def _delay_of(error: BaseException) -> Optional[float]:
     """Return the longest delay that brokers accept, up to the requested one. An error would lead to a retry within seconds."""
     delay = error.delay if isinstance(error, (Retry, Snooze)) else None
     if delay is not None and delay > _DELAY_MAX:
-        _LOG.warning("a record can be delayed by at most one day: using %s s instead of %s s", _DELAY_MAX, delay)
+        _LOG.warning("a record can be delayed by at most a year: using %s s instead of %s s", _DELAY_MAX, delay)
         return _DELAY_MAX
     return delay
 

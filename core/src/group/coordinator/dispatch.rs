@@ -7,6 +7,7 @@ use super::round::HeldReply;
 use super::work::{ConsumerActivity, QueueId};
 use super::{Action, Groups};
 use crate::Mono;
+use crate::compaction::expiry::Expiry;
 use crate::control::Ticket;
 use crate::group::kafka::{self, CONSUMER, Heartbeat, Partitions};
 use crate::group::membership::Joining;
@@ -195,10 +196,13 @@ impl Groups {
             partitions: Vec::with_capacity(assignment.partitions.len()),
             by_others: Vec::new(),
             positioned: Vec::new(),
+            begun_ms: Vec::new(),
             session_timeout_ms: GROUP_SESSION_MS,
             is_waiting: assignment.is_waiting,
         };
 
+        let entry = self.work.entry(join.topic);
+        let was_compacted = entry.is_some_and(|entry| Expiry::of(entry).was_ever_compacted());
         for partition in assignment.partitions {
             let Some(committed) = self.positions.find(&join.reader, join.topic, partition) else {
                 joined.partitions.push((partition, -1));
@@ -206,6 +210,9 @@ impl Groups {
             };
             joined.partitions.push((partition, committed.offset));
             joined.positioned.push(partition);
+            if was_compacted && let Some(ms) = committed.begun_ms {
+                joined.begun_ms.push((partition, ms));
+            }
             if committed.by != join.consumer {
                 joined.by_others.push(partition);
             }
@@ -221,11 +228,16 @@ impl Groups {
         let member_epoch = self.members.check_commit(now, &commit)?;
         self.require_join(&commit, member_epoch)?;
 
+        let earlier = self
+            .positions
+            .find(&commit.reader, commit.topic, commit.partition);
+        let continued = earlier.filter(|earlier| earlier.offset <= commit.offset);
         let finished = Finished {
             offset: commit.offset,
             member_epoch,
             by: commit.consumer.clone(),
             annotation: commit.annotation.clone().unwrap_or_default(),
+            begun_ms: continued.and_then(|it| it.begun_ms).or(commit.at_ms),
         };
         let finished = self.check_late_commit(&commit, finished)?;
         let offset = finished.offset;

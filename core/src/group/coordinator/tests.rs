@@ -211,6 +211,7 @@ fn commit(consumer: Option<&str>, member_epoch: Option<u64>, offset: i64) -> Gro
         instance: None,
         annotation: None,
         transaction: None,
+        at_ms: None,
     })
 }
 
@@ -746,6 +747,7 @@ fn a_commit_that_was_under_way_for_long_does_not_undo_a_later_one() {
             instance: None,
             annotation: None,
             transaction: None,
+            at_ms: None,
         }),
         other => other,
     };
@@ -786,6 +788,7 @@ fn a_log_is_cut_where_a_snapshot_of_all_that_is_true_begins() {
         instance: None,
         annotation: None,
         transaction: None,
+        at_ms: None,
     });
     world.ask(0, position).unwrap();
     let commits = i64::try_from(3 * GROUP_LOG_SPARE_BYTES / GROUP_RECORD_FRAME_BYTES).unwrap();

@@ -281,8 +281,10 @@ impl Work {
             return;
         }
         let dead_letters_of = self.dead_letters_of(id);
+        let is_observer = !self.dead_letters_into(id);
         for mut peek in peeks {
             peek.dead_letters_of.clone_from(&dead_letters_of);
+            peek.is_observer = is_observer;
             actions.push(Action::Peek(peek));
         }
     }

@@ -129,6 +129,7 @@ impl World {
                 negative_offset: None,
             }),
             transaction: None,
+            at_ms: None,
         });
         self.ask(commit).map(drop)
     }

@@ -97,6 +97,44 @@ async fn an_expired_tombstone_is_a_gap() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_poll_learns_of_an_expired_tombstone_unless_its_reader_is_new() {
+    let it = Fixture::new(1).await;
+    let name = &it.topic.name;
+    let send = async |path: String, body: Option<Value>| {
+        let url = format!("{}/{path}", it.cluster.url(1));
+        let http = Http::new();
+        let answer = match body {
+            Some(body) => http.post_json(&url, &body).await,
+            None => http.get(&url).await,
+        };
+        answer.unwrap().expect(200)
+    };
+    let poll = async |query: String| send(format!("poll?timeout_ms=5000&{query}"), None).await;
+    let commit = async |offset: u64| {
+        let body = json!({"topic": name, "consumer_id": "away", "offset": offset});
+        send("commit".to_owned(), Some(body)).await
+    };
+
+    it.publish(vec![json!({"key": "ann", "value": 1})]).await;
+    let first = poll(format!("topics={name}")).await;
+    let position = first["position"].as_str().unwrap();
+    commit(0).await;
+    delete_and_expire(&it).await;
+
+    let away = format!("topic={name}&consumer_id=away");
+    for query in [away.clone(), format!("topics={name}&position={position}")] {
+        let gaps = json!([{"topic": name, "reason": "compacted"}]);
+        assert_eq!(poll(query).await["gaps"], gaps);
+    }
+    let new = poll(format!("topic={name}&consumer_id=new")).await;
+    assert_eq!(new["gaps"], Value::Null);
+
+    commit(2).await;
+    it.publish(vec![json!({"key": "amy", "value": 1})]).await;
+    assert_eq!(poll(away).await["gaps"], Value::Null);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_tombstone_that_expired_under_earlier_settings_is_a_gap() {
     for compact in [true, false] {
         let it = Fixture::new(1).await;

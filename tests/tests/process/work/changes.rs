@@ -68,7 +68,7 @@ impl Group<'_> {
     async fn reset(&self) {
         let url = format!("{}/groups/{}/reset", self.topic.cluster.url(1), self.name);
         self.http
-            .post_json(&url, &json!({"to": "earliest"}))
+            .post_json(&url, &json!({"topic": self.topic.name, "to": "earliest"}))
             .await
             .unwrap()
             .expect(200);
@@ -81,7 +81,8 @@ impl Group<'_> {
             async || {
                 self.take(1, 1, 0).await;
                 let described = self.described().await;
-                ensure!(described["work"][0][name] == count, "{described}");
+                let mut queues = described["work"].as_array().unwrap().iter();
+                ensure!(queues.any(|queue| queue[name] == count), "{described}");
                 Ok(())
             },
         )
@@ -114,7 +115,7 @@ async fn dead_letter_headers_that_a_worker_passes_on_do_not_count_in_the_next_to
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_reports_the_dead_letters_that_it_skips_and_can_receive_all() {
+async fn only_a_group_with_dead_letters_of_its_own_skips_those_of_others() {
     let cluster = CLUSTER.get().await;
     let orders = Topic::create(&cluster, 1, "orders", "rf=3").await;
     publish(&orders, 1).await;
@@ -123,7 +124,19 @@ async fn a_group_reports_the_dead_letters_that_it_skips_and_can_receive_all() {
         mailers.set(json!({"dead_letter_topic": name})).await;
         mailers.fail().await;
         let letters = Topic::named(&cluster, &name);
-        let alerts = Group::of(&letters);
+        let observed = Group::of(&letters).take(1, 1, 10_000).await;
+        assert_eq!(offsets(&observed), [0], "{observed}");
+
+        let source = Group::of(&orders);
+        if name.ends_with(".dead") {
+            source.take(1, 1, 10_000).await;
+        } else {
+            source.set(json!({"dead_letter_topic": name})).await;
+        }
+        let alerts = Group {
+            name: source.name.clone(),
+            ..Group::of(&letters)
+        };
         alerts.counts("skipped_dead_letters", 1).await;
         let set = pubsub(
             &cluster,

@@ -2,9 +2,12 @@
 
 use super::Poll;
 use crate::clock::trusted_ms;
+use crate::service::groups::behind;
 use crate::service::read::fetch::nobody;
 use crate::service::read::fetch::rotation::Filled;
 use crate::service::read::overwritten::Overwritten;
+use crate::service::read::stream::gaps::may_lack_tombstones;
+use pubsub_core::compaction::expiry::Expiry;
 use pubsub_core::feature::Feature;
 use pubsub_core::group::Reader;
 use pubsub_core::ids::{Offset, TopicPartition};
@@ -30,6 +33,28 @@ impl Poll<'_> {
             {
                 let gap = Gap::deleted(topic.name.as_str(), page.partition, missed);
                 self.gaps.insert(gap);
+            }
+        }
+    }
+
+    /// Notes the topics in which the reader passes offsets whose tombstones may have expired. A new
+    /// reader needs none of those, because it never got the records that they deleted.
+    pub(super) async fn note_expired_tombstones(&mut self, filled: &Filled) {
+        let service = self.session.service;
+        for (cursor, page) in &filled.pages {
+            let begun_ms = self.assignment.begun_ms.get(&cursor.at).copied();
+            let polled_ms = || self.wanted.position.as_ref()?.written_ms(cursor.at);
+            let continues = cursor.from >= behind(cursor.committed).max(1);
+            let passes_removed = || cursor.from + (page.records().count() as u64) < page.end();
+
+            if let Some(read_ms) = begun_ms.or_else(polled_ms).filter(|_| continues)
+                && let Some(topic) = self.topics.iter().find(|it| it.id == cursor.at.topic)
+                && Expiry::of(&topic.entry).outdates(read_ms, trusted_ms())
+                && !self.gaps.contains(&topic.gap(GapReason::Compacted))
+                && passes_removed()
+                && may_lack_tombstones(service, topic, *cursor, Some(page.replica)).await
+            {
+                self.gaps.insert(topic.gap(GapReason::Compacted));
             }
         }
     }

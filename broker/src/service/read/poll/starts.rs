@@ -88,6 +88,7 @@ impl SelectedReader<'_> {
             assignment
                 .member_epochs
                 .insert(topic.id, joined.member_epoch);
+            assignment.note_beginnings(topic.id, &joined.begun_ms);
 
             for &(partition, committed) in &joined.partitions {
                 let offset = start_of(partition);

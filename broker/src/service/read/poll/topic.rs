@@ -140,11 +140,13 @@ impl OneTopic {
         let is_resumed = |cursor: &&Cursor| {
             cursor.committed < 0 && joined.positioned.contains(&cursor.at.partition)
         };
-        Ok(Assignment {
+        let mut assignment = Assignment {
             resumed: cursors.iter().filter(is_resumed).map(|it| it.at).collect(),
             cursors,
             ..Assignment::default()
-        })
+        };
+        assignment.note_beginnings(topic.id, &joined.begun_ms);
+        Ok(assignment)
     }
 }
 

@@ -268,6 +268,7 @@ impl Life {
             instance: None,
             annotation: None,
             transaction: None,
+            at_ms: None,
         });
         match self.ask(commit)? {
             Ok(_) => {

@@ -5,6 +5,7 @@
 //! name. Otherwise workers that keep running would receive jobs that their filter excludes.
 
 use super::{QueueId, Work};
+use crate::access::DEAD_LETTERS;
 use crate::control::image::{Image, TopicEntry};
 use crate::group::Reader;
 use crate::group::coordinator::round::Round;
@@ -49,6 +50,22 @@ impl Work {
         sources
             .filter_map(|settings| settings.topic_name.clone())
             .collect()
+    }
+
+    /// Returns whether a queue of the group `id.group` has `id.topic` as its dead-letter topic.
+    pub(super) fn dead_letters_into(&self, id: &QueueId) -> bool {
+        let Some(entry) = self.entry(id.topic) else {
+            return false;
+        };
+        let source = entry.name.as_str().strip_suffix(DEAD_LETTERS);
+        self.of_group(&id.group).any(|(topic, queue)| {
+            let name = self.entry(topic).map(|entry| &entry.name);
+            let name = name.or(queue.settings.topic_name.as_ref());
+            match &queue.settings.dead_letter_topic {
+                Some(named) => *named == entry.name,
+                None => name.is_some_and(|name| Some(name.as_str()) == source),
+            }
+        })
     }
 
     /// Creates a queue for each partition that has none. The partition count is the larger of

@@ -450,6 +450,7 @@ impl Topic {
                 filter: self.settings.filter.clone(),
                 dead_letters: self.settings.dead_letters,
                 dead_letters_of: vec![],
+                is_observer: false,
                 purpose: Purpose::Scan(self.scan),
                 redriven_to: None,
             });
@@ -484,6 +485,7 @@ impl Topic {
                 filter: vec![],
                 dead_letters: DeadLetterMode::All,
                 dead_letters_of: vec![],
+                is_observer: false,
                 purpose,
                 redriven_to: None,
             })

@@ -109,6 +109,7 @@ impl Topic {
                     filter: vec![],
                     dead_letters: DeadLetterMode::All,
                     dead_letters_of: vec![],
+                    is_observer: false,
                     purpose: Purpose::Check(check),
                     redriven_to: None,
                 }));
