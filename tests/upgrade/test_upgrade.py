@@ -107,8 +107,7 @@ def test_the_feature_level_rises_under_load_ten_minutes_after_the_last_upgrade(u
     for upgrade in upgrades.values():
         with running(upgrade.loads, pause=0.1) as progress:
             upgrade.replace(LAST, CURRENT, progress)
-    # The ten minutes begin again with each election, which a busy machine can cause.
-    latest = time.monotonic() + 3 * RAISE_DELAY
+    latest = time.monotonic() + RAISE_DELAY + 120
 
     with ExitStack() as stack:
         # Brokers return leaderships by themselves during this time.

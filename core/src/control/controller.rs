@@ -467,9 +467,10 @@ impl Control {
         let requested = leading.sessions.values().map(|session| session.needs_level);
         let needed = requested.max().unwrap_or_default().max(self.needs_level);
         let levels = (self.config.versions.1, needed);
+        let has_waited = self.releases_are_stable(now, draft.image(), timing.raise);
         let op = voters::raise_level(
             draft.image(),
-            &stable_for(timing.raise),
+            &stable_for(if has_waited { 0 } else { timing.raise }),
             &stable_for(0),
             levels,
         );

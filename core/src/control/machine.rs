@@ -60,6 +60,9 @@ pub struct Control {
     /// broker reports it to the controller, which raises the cluster's level once all brokers
     /// support that level.
     pub(super) needs_level: u16,
+    /// The newest feature level of each registered broker, and since when this process has seen the
+    /// same. Unlike a session, that outlasts an election.
+    pub(super) releases: (Vec<(BrokerId, u16)>, Mono),
     pub(super) stop: Option<Stop>,
     /// The highest controller epoch that this broker has seen in any message. Unlike `hard.epoch`,
     /// it does not restrict which candidates or controllers the broker accepts.
@@ -83,6 +86,11 @@ pub struct Control {
     due: Mono,
     rng: StdRng,
     out: Vec<Action>,
+}
+
+fn releases_in(image: &Image) -> impl Iterator<Item = (BrokerId, u16)> + Clone {
+    let brokers = image.brokers.iter();
+    brokers.map(|(id, entry)| (*id, entry.versions.1))
 }
 
 impl Control {
@@ -123,6 +131,7 @@ impl Control {
             balance_mode: BalanceMode::Off,
             vote_wait_ms: None,
             needs_level: 0,
+            releases: (Vec::new(), now),
             stop: None,
             seen_epoch: hard.epoch,
             last_sequence: 0,
@@ -226,9 +235,23 @@ impl Control {
         while !self.halted && commits < COMMITS_PER_STEP_MAX && self.pump(now) {
             commits += 1;
         }
+        self.note_releases(now);
         self.progress_stop(now);
         self.due = self.deadline();
         std::mem::take(&mut self.out)
+    }
+
+    fn note_releases(&mut self, now: Mono) {
+        let releases = self.applied.iter().flat_map(|image| releases_in(image));
+        if !releases.clone().eq(self.releases.0.iter().copied()) {
+            self.releases = (releases.collect(), now);
+        }
+    }
+
+    /// Returns whether every broker of `image` has run the same release for at least `wait`.
+    pub(super) fn releases_are_stable(&self, now: Mono, image: &Image, wait: Mono) -> bool {
+        let (seen, since) = &self.releases;
+        now >= since + wait && releases_in(image).eq(seen.iter().copied())
     }
 
     /// Returns when the next [`Input::Tick`] is due.

@@ -78,7 +78,13 @@ async fn keeps_its_meaning(level: u16) {
         return;
     }
     // Virtual time passes much faster without polling.
-    tokio::time::sleep(scaled(RAISE_DELAY)).await;
+    tokio::time::sleep(scaled(RAISE_DELAY / 2)).await;
+    // An election does not start the wait again.
+    let (controller, _) = cluster.controller().await;
+    cluster.sigstop(controller);
+    cluster.controller_among(&cluster.others(controller)).await;
+    cluster.sigcont(controller);
+    tokio::time::sleep(scaled(RAISE_DELAY / 2)).await;
     let newest = VERSIONS.1.into();
     await_at_all(&cluster, "/admin/mirrors", "feature_level", newest).await;
     restart_all(&cluster).await;
