@@ -22,7 +22,7 @@ pub mod transactions;
 pub mod work;
 
 pub use crate::ids::Reader;
-use crate::ids::{ConsumerId, GroupId, TopicId};
+use crate::ids::{ConsumerId, GroupId, TopicId, TopicPartition};
 use crate::record::transaction::Marker;
 use crate::selector::Selector;
 use kafka::{Annotation, MemberDetails, MemberReply, Operation, Profile, Summary};
@@ -475,6 +475,17 @@ pub struct GroupDescription {
     /// The offsets have followed the [losses](crate::loss) up to this version of the image.
     #[serde(default)]
     pub followed_loss: u64,
+    /// Sorted by partition.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stalls: Vec<Stall>,
+}
+
+/// A partition in which work has waited for `ms`, while a group's progress stayed the same.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stall {
+    pub at: TopicPartition,
+    pub progress: u64,
+    pub ms: u64,
 }
 
 /// One member of a group.

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use dead_letters::Written;
 use futures::future::{join_all, try_join_all};
 use pubsub_core::control::image::Image;
-use pubsub_core::group::coordinator::{Groups, Input, Places, partition_of};
+use pubsub_core::group::coordinator::{Backlogs, Groups, Input, Places, partition_of};
 use pubsub_core::group::redrive::Tallies;
 use pubsub_core::group::requests::Request;
 use pubsub_core::group::{GroupDescription, GroupError, GroupReply, GroupRequest, Listed, Reader};
@@ -137,6 +137,12 @@ impl GroupsHandle {
             log_start,
         });
         // If the coordinator task has exited, there is no queue to tell.
+        let _ = self.inbox.send(ToGroups::Notice(partition, input)).await;
+    }
+
+    /// Tells the coordinator of a partition of `__groups` where work waits for its groups.
+    pub(crate) async fn backlogs(&self, partition: u32, backlogs: Backlogs) {
+        let input = Box::new(Input::Backlogs(backlogs));
         let _ = self.inbox.send(ToGroups::Notice(partition, input)).await;
     }
 

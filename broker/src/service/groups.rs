@@ -374,6 +374,7 @@ pub(crate) async fn describe(
             missed: ends.and_then(|ends| description.missed(&standing, ends)),
             consumer_id: reads.map(|member| member.consumer.to_string()),
             stuck: description.is_stuck(tp, &standing, lag),
+            stalled_ms: ends.and_then(|ends| description.stalled_ms(&standing, ends)),
         })
     });
     let work = description

@@ -7,7 +7,7 @@ use crate::cluster::broker::{Broker, Lag};
 use crate::service::{Service, monitoring};
 use crate::tasks::lag::age::{Ages, ages};
 use pubsub_core::control::image::Image;
-use pubsub_core::group::coordinator::{Places, Standing};
+use pubsub_core::group::coordinator::{Backlogs, Places, Standing};
 use pubsub_core::ids::TopicPartition;
 use pubsub_core::peer::messages::PartitionEnds;
 use pubsub_core::pool::{self, Pool};
@@ -50,6 +50,7 @@ pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::
             .of(places.iter().map(|(at, _)| **at).collect())
             .await;
         report_log_starts(broker, &coordinated, &ends).await;
+        report_backlogs(broker, &coordinated, &ends).await;
 
         let oldest = places
             .iter()
@@ -80,6 +81,24 @@ async fn report_log_starts(
                 groups.trimmed(group.clone(), *at, ends.log_start).await;
             }
         }
+    }
+}
+
+/// Lets the coordinators time the groups that make no progress.
+async fn report_backlogs(
+    broker: &Broker,
+    coordinated: &BTreeMap<u32, Places>,
+    ends: &BTreeMap<TopicPartition, PartitionEnds>,
+) {
+    let progress = |(at, standing): (&TopicPartition, &Standing)| {
+        Some((*at, standing.progress(ends.get(at)?)?))
+    };
+    for (partition, groups) in coordinated {
+        let mut backlogs = Backlogs::new();
+        for (group, places) in groups {
+            backlogs.insert(group.clone(), places.iter().filter_map(progress).collect());
+        }
+        broker.inner.groups.backlogs(*partition, backlogs).await;
     }
 }
 

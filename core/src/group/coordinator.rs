@@ -13,6 +13,7 @@
 //! | `redrive::Ledgers` | the dead letters that have been redriven |
 //! | `transactions::Transactions` | transactional ids |
 //! | `expiry::Expiry` | how long groups have been idle |
+//! | `stalls::Stalls` | how long groups have made no progress |
 //! | `losses::FollowedLosses` | how far all of these have followed logs that lost their ends |
 //!
 //! `dispatch` passes each request to its machine, and has the rules that span machines. `patterns`
@@ -49,6 +50,7 @@ mod round;
 mod selectors;
 mod share_groups;
 mod share_requests;
+mod stalls;
 mod transactions;
 mod usage;
 mod work;
@@ -77,6 +79,8 @@ use redrive::Ledgers;
 use round::{HeldReply, Round};
 use selectors::Selectors;
 use share_groups::ShareGroups;
+pub use stalls::Backlogs;
+use stalls::Stalls;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use transactions::Transactions;
@@ -148,6 +152,8 @@ pub enum Input {
     },
     /// What the broker has read of the [`Groups::dead_letter_topics`].
     Tallies(Arc<Tallies>),
+    /// Where work waits for the groups now. The shell samples that every few seconds.
+    Backlogs(Backlogs),
 }
 
 /// An action that the broker code around this state machine (the shell) must perform. Actions must
@@ -209,6 +215,7 @@ pub struct Groups {
     transactions: Transactions,
     expiry: Expiry,
     emptied: Emptied,
+    stalls: Stalls,
     losses: FollowedLosses,
     recreated_joins: recreated::RecreatedJoins,
 
@@ -349,6 +356,7 @@ impl Groups {
                 self.image = Some(image);
             }
             Input::Deleted { topics } => self.drop_topics(topics),
+            Input::Backlogs(backlogs) => self.stalls.sample(now, backlogs),
             Input::Trimmed {
                 group,
                 place,

@@ -491,6 +491,7 @@ impl World {
                 | Input::Metadata(_)
                 | Input::Deleted { .. }
                 | Input::Trimmed { .. }
+                | Input::Backlogs(_)
                 | Input::Peeked { .. }
                 | Input::DeadLetterWritten { .. }
                 | Input::MarkersWritten { .. }

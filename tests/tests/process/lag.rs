@@ -193,3 +193,30 @@ async fn partitions_in_which_a_stopped_group_never_committed_count_as_lag() {
     )
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_broker_reports_a_stall_until_the_group_commits() {
+    let cluster = Arc::new(Cluster::ready(Settings::default()).await);
+    let group = unique("group");
+    let topic = Topic::create(&cluster, 1, "stalled", "rf=3").await;
+    topic.publish_many(1, (0..5).map(Value::from)).await;
+    topic.commit(1, &group, "hung", 0).await.unwrap();
+    let stalls = async || {
+        let mut stalls = Vec::new();
+        for url in cluster.urls() {
+            let seen = Http::new().get(&format!("{url}/groups/{group}")).await;
+            stalls.push(seen.unwrap().expect(200)["partitions"][0]["stalled_ms"].as_u64());
+        }
+        stalls
+    };
+    assert_eq!(stalls().await, [None; 3]);
+
+    eventually("the stall shows", Duration::from_secs(90), async || {
+        let stalls = stalls().await;
+        ensure!(stalls.iter().all(|ms| *ms >= Some(30_000)), "{stalls:?}");
+        Ok(())
+    })
+    .await;
+    topic.commit(1, &group, "hung", 1).await.unwrap();
+    assert_eq!(stalls().await, [None; 3]);
+}

@@ -133,6 +133,9 @@ pub struct GroupPartition {
     pub consumer_id: Option<String>,
     /// Whether the partition has unprocessed records but no consumer, and the group is not paused.
     pub stuck: bool,
+    /// For how long records have waited while the group neither committed nor finished a job. Absent below 30 s, and while it is paused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stalled_ms: Option<u64>,
 }
 
 /// Body of `POST /groups/{id}/reset`.

@@ -372,6 +372,7 @@ impl Groups {
             pending,
             selectors,
             followed_loss: self.losses.version(),
+            stalls: self.stalls.of(group),
         })
     }
 

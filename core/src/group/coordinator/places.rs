@@ -60,6 +60,19 @@ impl Standing {
         (ends.lag(self.committed).min(unfinished) + redriven).max(out)
     }
 
+    /// Returns a number that changes with each commit or finished job, if work waits for the group.
+    /// Jobs that were delivered and wait for a worker's result or a retry are no such work.
+    pub fn progress(&self, ends: &PartitionEnds) -> Option<u64> {
+        let queue = self.queue.unwrap_or_default();
+        let has_work = !self.paused && self.lag(ends) > queue.out + queue.waiting;
+        let finished = self
+            .committed
+            .saturating_add(1)
+            .unsigned_abs()
+            .max(queue.finished);
+        has_work.then(|| finished.wrapping_sub(queue.redriven))
+    }
+
     /// Returns whether the lag counts finished jobs. That happens if deleted records precede them,
     /// until the queue learns the log start. Without a worker, no scan tells it.
     pub fn is_overstated(&self, ends: &PartitionEnds) -> bool {
@@ -117,6 +130,15 @@ impl GroupDescription {
         !is_read && !is_worked_on
     }
 
+    /// Returns how long work has waited in a partition without any progress, if that is long.
+    pub fn stalled_ms(&self, standing: &Standing, ends: &PartitionEnds) -> Option<u64> {
+        let found = self
+            .stalls
+            .binary_search_by_key(&ends.partition, |it| it.at);
+        let stall = self.stalls[found.ok()?];
+        (standing.progress(ends) == Some(stall.progress)).then_some(stall.ms)
+    }
+
     /// Returns the group's total lag in the partitions that `ends` lists, including partitions that
     /// the group has never read.
     pub fn lag<'a>(&self, ends: impl Iterator<Item = &'a PartitionEnds>) -> u64 {
@@ -156,6 +178,7 @@ impl Groups {
                 committed: self.positions.of(&group),
                 working_on: self.describe_queues(&group),
                 summary: self.members.summary(&group),
+                stalls: self.stalls.of(&group),
                 ..GroupDescription::default()
             };
             (group, description)

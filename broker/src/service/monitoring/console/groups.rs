@@ -49,6 +49,9 @@ struct GroupRow {
     rebalancing: bool,
     /// The first partition that has lag and no consumer, as `topic/partition`.
     stuck: Option<String>,
+    /// The longest time for which a partition has had work but no progress.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stalled_ms: Option<u64>,
     /// The pending dead letters that have been counted.
     dead_letters: u64,
 }
@@ -73,6 +76,8 @@ pub(super) struct TopicProgress {
     paused: bool,
     /// The first partition that has lag and no consumer.
     stuck: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    stalled_ms: Option<u64>,
     #[serde(default)]
     dead_letters: u64,
     /// The jobs in flight, if the group uses the topic as a work queue.
@@ -185,12 +190,17 @@ impl GroupReport {
                 lag: Some(0),
                 paused: false,
                 stuck: None,
+                stalled_ms: None,
                 dead_letters: standing.dead_letters.unwrap_or_default(),
                 in_flight: queues.get(&at.topic).copied(),
             });
             let lag = ends.get(&at).map(|ends| standing.lag(ends));
             progress.lag = progress.lag.zip(lag).map(|(sum, lag)| sum + lag);
             progress.paused |= standing.paused;
+            let stalled_ms = ends
+                .get(&at)
+                .and_then(|it| description.stalled_ms(&standing, it));
+            progress.stalled_ms = progress.stalled_ms.max(stalled_ms);
             if progress.stuck.is_none() && description.is_stuck(at, &standing, lag) {
                 progress.stuck = Some(at.partition);
             }
@@ -231,6 +241,7 @@ impl GroupReport {
             paused: self.topics.iter().any(|progress| progress.paused),
             rebalancing: self.rebalancing,
             stuck,
+            stalled_ms: self.topics.iter().filter_map(|it| it.stalled_ms).max(),
             dead_letters: self.topics.iter().map(|it| it.dead_letters).sum(),
         }
     }
