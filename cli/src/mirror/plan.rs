@@ -119,6 +119,8 @@ pub(super) struct Plan {
     pub(super) left_out: Vec<TopicName>,
     /// Whether the target can store the hashes of redriven failures.
     pub(super) copies_failures: bool,
+    /// Whether the target can collect the parts of a queue, and apply them together.
+    pub(super) stages: bool,
     /// Whether a topic was to be reserved, so that the next plan can check it.
     has_reserved: bool,
 }
@@ -130,6 +132,7 @@ impl Plan {
             && self.permanent_reasons().eq(other.permanent_reasons())
             && self.writable_in_both == other.writable_in_both
             && self.copies_failures == other.copies_failures
+            && self.stages == other.stages
     }
 
     fn permanent_reasons(&self) -> impl Iterator<Item = &String> {
@@ -227,6 +230,7 @@ impl Planner {
 
         let mut plan = Plan {
             copies_failures: targets.feature_level >= Feature::RedrivenFailures.level(),
+            stages: targets.feature_level >= Feature::Release0_6.level(),
             ..Plan::default()
         };
         let mut unmatched = self.survey(&sources.cluster_id, &targets);

@@ -23,7 +23,7 @@ use pubsub_core::mirror::wire::{Action, Follow, ListedTopic, Listing, ModeChange
 use pubsub_core::selector::Selector;
 use pubsub_core::wire::error::ProblemCode;
 use serde::Serialize;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How soon a step of a planned promotion is repeated.
@@ -83,7 +83,7 @@ pub(super) async fn run(args: PromoteArgs) -> Result<(), Failure> {
     let (topics, target) = if args.force {
         let forced = async {
             let target = Cluster::connect(&args.connection).await?;
-            Ok::<_, Failure>((force(&target, &args.topics).await?, target))
+            Ok::<_, Failure>((force(&target, &args).await?, target))
         };
         tokio::time::timeout(args.timeout, forced)
             .await
@@ -378,9 +378,11 @@ fn promoted(link: &Link, ends: &Ends) -> Promoted {
 
 /// Promotes the mirrors as they are. Only the promotion itself must succeed, because the target
 /// may be degraded too.
-async fn force(target: &Cluster, selectors: &[Selector]) -> Result<Vec<Promoted>, Failure> {
+async fn force(target: &Cluster, args: &PromoteArgs) -> Result<Vec<Promoted>, Failure> {
+    let selectors = &args.topics;
     let listing = target.list(false).await?;
-    let selected = select(target, &listing, Selection::new(selectors.to_vec())).await;
+    let selected = select(target, &listing, Selection::new(selectors.clone())).await;
+    let selected = of_one_source(selected, args).await?;
     let was_mirror = |topic: &&ListedTopic| topic.mirror.source.is_some();
     if !selected.iter().any(was_mirror) {
         return Err(no_mirrors());
@@ -441,6 +443,39 @@ async fn force(target: &Cluster, selectors: &[Selector]) -> Result<Vec<Promoted>
         say(&format!("[WARN] {NOT_FROZEN}: {}", list(&names)));
     }
     Ok(promoted)
+}
+
+/// Leaves out the mirrors of other clusters than the source, because those may be healthy. A source
+/// that is lost cannot say which are its own, so the user must.
+async fn of_one_source<'a>(
+    selected: Vec<&'a ListedTopic>,
+    args: &PromoteArgs,
+) -> Result<Vec<&'a ListedTopic>, Failure> {
+    let mut by_cluster = BTreeMap::<&str, Vec<&ListedTopic>>::new();
+    for &topic in &selected {
+        if let Some(origin) = &topic.mirror.source {
+            by_cluster
+                .entry(&origin.cluster_id)
+                .or_default()
+                .push(topic);
+        }
+    }
+    if by_cluster.len() < 2 {
+        return Ok(selected);
+    }
+
+    let asked = async { Source::new(&args.source)?.topics().await };
+    if let Ok(Ok(source)) = tokio::time::timeout(PROBE_TIMEOUT, asked).await
+        && let Some(own) = by_cluster.remove(source.cluster_id.as_str())
+    {
+        return Ok(own);
+    }
+    let mut text = "nothing was promoted, because these topics have different sources".to_owned();
+    for (cluster, topics) in &by_cluster {
+        let names = list(topics.iter().map(|topic| &topic.name));
+        text += &format!("\n  cluster {cluster}: {names}");
+    }
+    Err(Failure::usage(text).hint("name the topics of one source with --topic"))
 }
 
 fn claim_of(topic: &ListedTopic, listing: &Listing) -> Option<ModeChange> {

@@ -10,7 +10,7 @@ use super::cluster::Cluster;
 use super::content::{End, GroupState, each};
 use super::copier::{Copier, Slot};
 use super::delayed::{Delayed, Witness};
-use super::groups::{self, Ends};
+use super::groups::{self, Ends, Terms};
 use super::plan::{CLAIMED, LOST_DELAYED, Link, Plan, Planner};
 use super::selectors::Selectors;
 use super::source::Source;
@@ -34,6 +34,10 @@ const REPORT_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// How long a reader counts as hidden before the source is asked again. That only delays a removal.
 const HIDDEN_RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
+/// How much later than in the source a mirror's job may be retried. Reading and applying the state
+/// of millions of jobs takes a part of that.
+const DELAY_TOLERANCE_MS: u64 = 60_000;
+
 /// Parses a duration such as `5s`.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
     let ms = amount::milliseconds(text).filter(|ms| (1..=86_400_000).contains(ms));
@@ -52,6 +56,8 @@ pub(super) enum Goal {
 
 struct Snapshot {
     taken: Instant,
+    /// When all of `groups` had been read.
+    read: Instant,
     groups: GroupState,
     /// One for each of the copier's slots. `None` if the snapshot leaves the slot's topic out.
     ends: Vec<Option<Offset>>,
@@ -263,15 +269,16 @@ impl<'a> Worker<'a> {
             let ends = usable_ends(session, ends)?;
             session.waiting = Some(Snapshot {
                 taken,
+                read: Instant::now(),
                 groups: groups?,
                 ends,
             });
         }
 
-        let Some(snapshot) = reached_snapshot(session, until).await else {
+        let Some(mut snapshot) = reached_snapshot(session, until).await else {
             return Ok(Round::Continue);
         };
-        self.apply(session, &snapshot).await?;
+        self.apply(session, &mut snapshot).await?;
         session.applied = Some(snapshot.taken);
 
         // Once clients have moved, the target's grants may be the newer ones.
@@ -364,7 +371,11 @@ impl<'a> Worker<'a> {
         ends
     }
 
-    async fn apply(&self, session: &mut PlanRun<'_>, snapshot: &Snapshot) -> Result<(), Failure> {
+    async fn apply(
+        &self,
+        session: &mut PlanRun<'_>,
+        snapshot: &mut Snapshot,
+    ) -> Result<(), Failure> {
         let plan = session.plan;
         let ends = ends_by_name(&session.copier.slots, snapshot.ends.iter().copied());
         let held = held_topics(&session.copier.slots, snapshot);
@@ -382,7 +393,16 @@ impl<'a> Worker<'a> {
             return Err(Failure::local(reason).about(&format!("topic {topic}")));
         }
 
-        for changes in groups::changes(&links, &ends, &snapshot.groups, &current) {
+        let terms = Terms {
+            age_ms: u64::try_from(snapshot.read.elapsed().as_millis()).unwrap_or(u64::MAX),
+            tolerance_ms: match session.goal {
+                Goal::Forever | Goal::Snapshot => DELAY_TOLERANCE_MS,
+                Goal::FinalSnapshot => 0,
+            },
+            stages: plan.stages,
+        };
+        let states = (&mut snapshot.groups, &mut current);
+        for changes in groups::changes(&links, &ends, states, terms) {
             self.target.apply(changes).await?;
         }
         // Kafka has no selectors, so those in the target were prepared for the migration.

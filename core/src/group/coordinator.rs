@@ -14,6 +14,7 @@
 //! | `transactions::Transactions` | transactional ids |
 //! | `expiry::Expiry` | how long groups have been idle |
 //! | `stalls::Stalls` | how long groups have made no progress |
+//! | `transfers::Transfers` | the parts of mirrored queues that are still arriving |
 //! | `losses::FollowedLosses` | how far all of these have followed logs that lost their ends |
 //!
 //! `dispatch` passes each request to its machine, and has the rules that span machines. `patterns`
@@ -52,6 +53,7 @@ mod share_groups;
 mod share_requests;
 mod stalls;
 mod transactions;
+mod transfers;
 mod usage;
 mod work;
 
@@ -84,6 +86,7 @@ use stalls::Stalls;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use transactions::Transactions;
+use transfers::Transfers;
 use work::{QueueId, Work};
 
 /// Returns the partition of the internal topic `__groups` that stores the state of `reader`, a
@@ -216,6 +219,7 @@ pub struct Groups {
     expiry: Expiry,
     emptied: Emptied,
     stalls: Stalls,
+    transfers: Transfers,
     losses: FollowedLosses,
     recreated_joins: recreated::RecreatedJoins,
 
@@ -306,7 +310,10 @@ impl Groups {
 
     /// Returns whether an [`Input::Tick`] may have any work to do.
     pub fn is_timed(&self) -> bool {
-        self.work.is_timed() || self.expiry.is_enabled() || self.transactions.is_timed()
+        self.work.is_timed()
+            || self.expiry.is_enabled()
+            || self.transactions.is_timed()
+            || !self.transfers.is_empty()
     }
 
     /// Handles one input and returns the actions to perform, in order.
@@ -345,6 +352,7 @@ impl Groups {
             Input::Tick => {
                 self.work.tick(now, &mut self.next, &mut actions);
                 self.expire_groups(now);
+                self.transfers.expire(now);
                 self.transactions.tick(now, &mut self.next);
             }
             Input::Metadata(image) => {

@@ -2,6 +2,7 @@
 
 use super::work::SettingsChange;
 use crate::backup::Progress;
+use crate::mirror::wire::Part;
 use crate::selector::Selector;
 use serde::{Deserialize, Serialize};
 
@@ -17,4 +18,11 @@ pub enum MirrorEdit {
     SetQueue(Option<SettingsChange>),
     SetSelector(Selector, SettingsChange),
     RemoveSelector(Selector),
+    /// Keeps an edit in memory until `Commit`. A part without an edit is only counted.
+    Stage(Part, Option<Box<MirrorEdit>>),
+    /// Fails with `NotFound` unless all parts are there, and so when it is repeated.
+    Commit {
+        transfer: u64,
+        count: u32,
+    },
 }

@@ -3,7 +3,7 @@
 use super::{Origin, Predecessor, Status};
 use crate::backup::{DelayedBatch, Progress};
 use crate::feature::Feature;
-use crate::ids::{At, ClusterId, GroupId, Offset, TopicId, TopicName};
+use crate::ids::{At, ClusterId, GroupId, Offset, Reader, TopicId, TopicName};
 use crate::selector::Selector;
 use crate::wire::work::WorkSettings;
 use bytes::{Buf, Bytes};
@@ -297,6 +297,22 @@ pub enum StateEdit {
     AddDelayed(Vec<DelayedBatch>),
     /// Removes delayed records, by their ids in an export of this cluster.
     RemoveDelayed(Vec<u64>),
+    /// Hands a reader's coordinator an edit that takes effect with a later `Commit`.
+    Stage(Part, Box<StateEdit>),
+    /// Applies a reader's staged edits in order, or none if some of `count` are missing.
+    Commit {
+        reader: Reader,
+        transfer: u64,
+        count: u32,
+    },
+}
+
+/// The place of an edit among those that must take effect together. Requires feature level 11.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Part {
+    /// A random number that all parts share.
+    pub transfer: u64,
+    pub index: u32,
 }
 
 /// Encodes items that each have bytes: a JSON list of the items and their lengths, preceded by its

@@ -5,7 +5,7 @@ use crate::service::Service;
 use crate::service::backup::progress::allow_part;
 use crate::service::context::Context;
 use crate::service::delayed::discard_delayed;
-use crate::service::error::ServiceResult;
+use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::queue::redrive::holds;
 use crate::service::queue::settings;
 use crate::service::topics::Topic;
@@ -21,6 +21,7 @@ use pubsub_core::ids::Offset;
 use pubsub_core::mirror::delayed;
 use pubsub_core::mirror::wire::{StateChange, StateChanges, StateEdit};
 use pubsub_core::selector::Selector;
+use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::work::WorkSettings;
 use std::collections::BTreeMap;
 use tokio::time::Instant;
@@ -49,16 +50,25 @@ async fn apply_one(service: &Service, cx: &Context, change: StateChange) -> Serv
     let topic = service.user_topic(cx, change.topic.as_str()).await?;
     let generation = change.generation;
 
-    let (reader, edit) = match change.edit {
+    let (part, edit) = match change.edit {
+        StateEdit::Stage(part, edit) => (Some(part), *edit),
+        edit => (None, edit),
+    };
+    let is_commit = matches!(edit, StateEdit::Commit { .. });
+    if part.is_some() || is_commit {
+        let feature = Feature::Release0_6;
+        service.require_level(feature, "a staged snapshot").await?;
+    }
+
+    let mut is_admitted = true;
+    let (reader, edit) = match edit {
         StateEdit::SetProgress(progress) => {
             progress
                 .check()
                 .map_err(|error| invalid(error.to_string()))?;
             topic.partition(progress.partition)?;
             allow_part(service, &progress).await?;
-            if !holds::admit_import(service, topic.id, &progress).await? {
-                return Ok(());
-            }
+            is_admitted = holds::admit_import(service, topic.id, &progress).await?;
             (progress.reader(), MirrorEdit::SetProgress(*progress))
         }
         StateEdit::RemoveProgress(progress) => {
@@ -90,10 +100,29 @@ async fn apply_one(service: &Service, cx: &Context, change: StateChange) -> Serv
         StateEdit::RemoveDelayed(ids) => {
             return remove_delayed(service, &topic, generation, ids).await;
         }
+        StateEdit::Commit {
+            reader,
+            transfer,
+            count,
+        } if part.is_none() => (reader, MirrorEdit::Commit { transfer, count }),
+        StateEdit::Stage(..) | StateEdit::Commit { .. } => {
+            return Err(invalid("this edit cannot be staged"));
+        }
+    };
+    let edit = match part {
+        Some(part) => MirrorEdit::Stage(part, is_admitted.then(|| Box::new(edit))),
+        None if is_admitted => edit,
+        None => return Ok(()),
     };
 
     let request = requests::mirror(reader, topic.id, generation, edit);
-    service.group(request, Instant::now() + COMMIT_WAIT).await
+    match service.group(request, Instant::now() + COMMIT_WAIT).await {
+        Err(error) if is_commit && error.code() == ProblemCode::GroupNotFound => {
+            let detail = "the coordinator has changed while it received a queue's state";
+            Err(ServiceError::new(ProblemCode::Conflict, detail))
+        }
+        applied => applied,
+    }
 }
 
 async fn settings_change(service: &Service, saved: &WorkSettings) -> ServiceResult<SettingsChange> {

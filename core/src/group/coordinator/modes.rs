@@ -90,13 +90,7 @@ impl Groups {
         (topic, generation): (TopicId, u64),
         edit: MirrorEdit,
     ) -> Result<(), GroupError> {
-        let mirroring = self.work.entry(topic).map(|entry| &entry.mirroring);
-        let known = mirroring.filter(|mirroring| mirroring.generation >= generation);
-        let mirroring = known.ok_or(GroupError::Unavailable)?;
-        if !mirroring.accepts_state(Some(generation)) {
-            return Err(GroupError::ReadOnly);
-        }
-
+        self.check_generation((topic, generation))?;
         match edit {
             MirrorEdit::SetProgress(progress) => {
                 if progress.redriven.is_none() && progress.part == 0 {
@@ -121,6 +115,30 @@ impl Groups {
                 self.selectors
                     .remove_one(reader, &selector, &mut self.next.records);
             }
+            MirrorEdit::Stage(part, edit) => {
+                let staged = edit.map(|edit| ((topic, generation), *edit));
+                self.transfers.stage(now, reader, part, staged)?;
+            }
+            MirrorEdit::Commit { transfer, count } => {
+                let edits = self.transfers.take(reader, transfer, count);
+                let edits = edits.ok_or(GroupError::NotFound)?;
+                for (mirror, _) in &edits {
+                    self.check_generation(*mirror)?;
+                }
+                for (mirror, edit) in edits {
+                    self.mirror(now, reader, mirror, edit)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn check_generation(&self, (topic, generation): (TopicId, u64)) -> Result<(), GroupError> {
+        let mirroring = self.work.entry(topic).map(|entry| &entry.mirroring);
+        let known = mirroring.filter(|mirroring| mirroring.generation >= generation);
+        let mirroring = known.ok_or(GroupError::Unavailable)?;
+        if !mirroring.accepts_state(Some(generation)) {
+            return Err(GroupError::ReadOnly);
         }
         Ok(())
     }

@@ -1,6 +1,9 @@
 //! A fair queue with more waiting jobs than one log record or one entry of a backup holds.
 
-use super::{await_field, call, clusters, create, done, get, one_broker, promote, start_worker};
+use super::{
+    WAIT_MAX, await_committed, await_field, call, clusters, commit, create, done, get, one_broker,
+    promote, publish, start_worker,
+};
 use anyhow::ensure;
 use pubsub_core::control::VERSIONS;
 use pubsub_tests::cluster::await_condition::eventually;
@@ -130,6 +133,52 @@ async fn waiting_jobs_survive_a_kill_a_promotion_and_a_restore() {
     let restored = Cluster::ready(one_broker()).await;
     pubsub(&restored, &["restore", path, "-q"]).await;
     check(&restored, KEYS + 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_never_has_a_part_of_a_queue_and_does_not_rewrite_an_idle_one() {
+    let (source, target) = clusters(one_broker).await;
+    create(&source, json!({"name": "jobs", "partitions": 1})).await;
+    publish_keys(&source, 0..KEYS).await;
+    fail(&source, KEYS).await;
+    let _worker = start_worker(&source, &target, "jobs");
+    await_field(&target, "/groups/workers", "/work/0/retries", json!(KEYS)).await;
+
+    // Whatever this sees is what a forced promotion would get if the worker died at that moment.
+    let queue = async || get(&target, "/groups/workers").await.unwrap();
+    publish_keys(&source, KEYS..=KEYS).await;
+    fail(&source, 1).await;
+    let changed = async {
+        loop {
+            let retries = queue().await["work"][0]["retries"].as_u64().unwrap();
+            assert!(retries >= KEYS, "only {retries} jobs wait");
+            if retries > KEYS {
+                break;
+            }
+        }
+    };
+    tokio::time::timeout(WAIT_MAX, changed).await.unwrap();
+
+    // A committed offset shows that a snapshot was applied.
+    create(&source, json!({"name": "jobs.dead"})).await;
+    publish(&source, "jobs.dead", 0..3).await;
+    let mut written = Vec::new();
+    for offset in 0..3 {
+        commit(&source, "jobs.dead", "readers", offset).await;
+        await_committed(&target, "readers", offset).await;
+        written.push(group_records(&target).await);
+    }
+    // Replacing an offset takes two records.
+    assert_eq!(written[2] - written[0], 4, "{written:?}");
+}
+
+/// Returns how many records the coordinators have logged.
+async fn group_records(cluster: &Cluster) -> u64 {
+    let topic = get(cluster, "/admin/topics/__groups").await.unwrap();
+    let partitions = items(&topic["partitions"]).iter();
+    partitions
+        .map(|it| it["high_watermark"].as_u64().unwrap())
+        .sum()
 }
 
 async fn kill_and_start(cluster: &Cluster, broker: u32) {

@@ -505,6 +505,40 @@ async fn a_forced_promotion_names_the_selectors_that_match_no_mirror() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_forced_promotion_spares_the_mirrors_of_another_source() {
+    let (lost, target) = clusters(one_broker).await;
+    let healthy = Cluster::ready(one_broker()).await;
+    let mut workers = Vec::new();
+    for (source, name) in [(&lost, "of-lost"), (&healthy, "of-healthy")] {
+        create(source, json!({"name": name})).await;
+        publish(source, name, 0..3).await;
+        workers.push(start_worker(source, &target, name));
+        await_copy(source, &target, name, 0).await;
+    }
+    lost.kill9(1);
+    let await_modes = async |modes: [&str; 2]| {
+        for (name, mode) in ["of-lost", "of-healthy"].into_iter().zip(modes) {
+            let path = format!("/admin/topics/{name}");
+            await_field(&target, &path, "/mirror/mode", json!(mode)).await;
+        }
+    };
+
+    let refused = output(&mut command(&lost, &target, &["promote", "--force"])).await;
+    let said = String::from_utf8_lossy(&refused.stderr);
+    assert!(
+        !refused.status.success() && said.contains(": of-lost\n"),
+        "{said}"
+    );
+    await_modes(["mirror", "mirror"]).await;
+
+    done(&mut command(&healthy, &target, &["promote", "--force"])).await;
+    await_modes(["mirror", "writable"]).await;
+    let named = ["promote", "--force", "--topic", "of-lost"];
+    done(&mut command(&lost, &target, &named)).await;
+    await_modes(["writable", "writable"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_mirror_of_an_earlier_topic_does_not_hide_one_that_was_never_copied() {
     let (source, target) = clusters(one_broker).await;
     create(&source, json!({"name": "t"})).await;

@@ -300,6 +300,7 @@ async fn back_up(team: &Team, round: u64, group: &str) {
     command
         .arg("backup")
         .arg(&backup)
+        .args(["--topic", "*"])
         .env("PUBSUB_BROKERS", team.cluster.url(1))
         .env("PUBSUB_TOKEN", &team.token)
         .stdin(Stdio::null())
