@@ -78,8 +78,8 @@ The cluster keeps running during a backup. Each partition is saved as it was at 
 that are published later are not in the backup. That point in time is written to the backup's manifest.json.
 To resume an interrupted backup, run the same command again.
 
-Only an administrator can back up grants (access rules) and tenants. If anything is left out of the backup, the \
-command lists it. Files in a directory are not encrypted, so restrict access to it as you do to the cluster.
+Only an administrator can back up a whole cluster: with another token, use --topic. If anything is left out, the \
+command lists it and exits with 1. Files in a directory are not encrypted, so restrict access to it as you do to the cluster.
 
 Credentials for S3 come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, the AWS credentials file, or the role \
 of the pod, container or instance. Set AWS_REGION to the bucket's region.";
@@ -89,6 +89,8 @@ of the pod, container or instance. Set AWS_REGION to the bucket's region.";
 const OLD_BROKERS: &str = "grants, delayed records, offsets of consumers without a group, out-of-order work queue acknowledgements, \
 and the exact bytes and timestamps of Kafka records. These are missing because a broker is older than 0.3.0: \
 take a new backup after you upgrade the brokers";
+/// What a backup of named topics may omit without an administrator's token. It cannot tell.
+const HIDDEN_GROUPS: &str = "groups that your token is not allowed to read. To back up everything, use an administrator's token";
 /// The subdirectory for the backup that replaces an incomplete one. It is deleted before each
 /// attempt, so its name must not be one that a user would choose.
 const RETRY_DIR: &str = "pubsub-backup-replacement";
@@ -99,8 +101,8 @@ pub(crate) struct BackupArgs {
     /// A new or empty local directory, or s3://BUCKET/PREFIX; to resume an interrupted backup, give the same again
     #[arg(value_name = "DESTINATION")]
     dir: PathBuf,
-    /// Back up only this topic. Repeat the option for more topics. With this option, grants (access rules) and tenants are not backed up
-    /// [default: all topics]
+    /// Back up only this topic, or those that match a pattern with *, and their dead-letter topics. Repeat the option for more.
+    /// With this option, grants (access rules) and tenants are not backed up [default: all topics]
     #[arg(long = "topic", value_name = "NAME")]
     topics: Vec<String>,
     /// With s3://: upload everything, even if earlier backups have it
@@ -112,8 +114,8 @@ pub(crate) struct BackupArgs {
     /// Report the success to the brokers, which export its time as a metric. Only an administrator can do this
     #[arg(long)]
     report: bool,
-    /// How long to wait for an unavailable broker or partition, without which the backup is incomplete. Also for an open transaction, unless it may hide jobs
-    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = s3::duration)]
+    /// How long to wait for an unavailable broker or partition, or for an open transaction. After that, the backup is incomplete
+    #[arg(long, value_name = "DURATION", env = "PUBSUB_BACKUP_WAIT_FOR", default_value = "1m", value_parser = s3::duration)]
     wait_for: Duration,
     /// Show no progress
     #[arg(long, short)]
@@ -190,7 +192,7 @@ pub(crate) async fn run(args: BackupArgs) -> Result<(), Failure> {
     })
 }
 
-/// Fails if something was unavailable during a finished backup.
+/// Fails if a finished backup lacks something that was unavailable, or that its token may not read.
 fn check_complete(manifest: &Manifest, args: &BackupArgs) -> Result<(), Failure> {
     let summary = "the backup is saved, but incomplete";
     Missing::check(&manifest.missing(), summary).map_err(|failure| {
@@ -200,7 +202,13 @@ fn check_complete(manifest: &Manifest, args: &BackupArgs) -> Result<(), Failure>
                 "`pubsub restore {} --allow-partial` restores what was saved",
                 args.dir.display()
             ))
-    })
+    })?;
+
+    if manifest.omitted.iter().all(|what| what == HIDDEN_GROUPS) {
+        return Ok(());
+    }
+    Err(Failure::local(format!("{summary}: see the warnings"))
+        .hint("use an administrator's token, or select what your token may read with --topic"))
 }
 
 async fn to_bucket(
@@ -312,7 +320,7 @@ async fn replace(
         _ => Ok(()),
     };
     remove_retry()?;
-    std::fs::create_dir(&retry).map_err(|error| at_path("create", &retry, &error))?;
+    files::create_private_dir(&retry).map_err(|error| at_path("create", &retry, &error))?;
 
     let mut manifest = plan(outage, &earlier.selected).await?;
     let to = Destination::Directory(&retry);
@@ -404,7 +412,7 @@ async fn go_on(client: &Client, args: &BackupArgs, begun: Manifest) -> Result<Ma
 async fn begin(outage: &Outage<'_>, args: &BackupArgs) -> Result<Manifest, Failure> {
     let dir = args.dir.as_path();
     let list = || {
-        std::fs::create_dir_all(dir)?;
+        files::create_private_dir(dir)?;
         Ok(std::fs::read_dir(dir)?.next().is_none())
     };
     if !list().map_err(|error| at_path("use", dir, &error))? {
@@ -446,14 +454,14 @@ async fn plan(outage: &Outage<'_>, named: &[String]) -> Result<Manifest, Failure
     let mut manifest = Manifest::begin(version, cluster_id, topics.collect(), Vec::new());
     manifest.omitted = omitted;
     groups::add(outage, &mut manifest).await?;
-    manifest.only(named)?;
+    manifest.only(&manifest.with_dead_letters(manifest.matching(named)?));
     manifest.selected = named.to_vec();
     manifest.selected.sort();
     manifest.selected.dedup();
     match admin.grant_specs().await {
         Ok(_) => manifest.with_grants = version == FORMAT_STORED && named.is_empty(),
         Err(error) if error.problem_code() == Some(ProblemCode::Forbidden) => {
-            leave_out_unreadable(client, &mut manifest, !named.is_empty()).await?;
+            leave_out_unreadable(client, &mut manifest, named).await?;
         }
         Err(error) if is_unsupported(&error) => {}
         Err(error) => return Err(error.into()),
@@ -493,23 +501,23 @@ pub(crate) fn holds_schemas(topic: &str) -> bool {
 }
 
 /// Removes from the manifest the topics that the token may not read, and records them as omitted.
-/// Used if the token is not an administrator's. If `named` is true, the user selected the topics
-/// explicitly, so an unreadable topic is an error instead.
+/// Used if the token is not an administrator's. An unreadable topic that the user has `named` is an
+/// error instead.
 async fn leave_out_unreadable(
     client: &Client,
     manifest: &mut Manifest,
-    named: bool,
+    named: &[String],
 ) -> Result<(), Failure> {
     for topic in std::mem::take(&mut manifest.topics) {
         match Source::new(client, manifest.version, &topic, 0).end().await {
-            Err(error) if error.problem_code() == Some(ProblemCode::Forbidden) && named => {
+            Err(error)
+                if error.problem_code() == Some(ProblemCode::Forbidden)
+                    && named.contains(&topic.name) =>
+            {
                 return Err(error.into());
             }
             Err(error) if error.problem_code() == Some(ProblemCode::Forbidden) => {
-                manifest.omitted.push(format!(
-                    "topic {}: your token is not allowed to read it",
-                    topic.name
-                ));
+                manifest.omit_unreadable(&topic.name);
             }
             // Keep the topic despite any other error. The error will recur, and be reported, when
             // the topic is saved.
@@ -517,14 +525,11 @@ async fn leave_out_unreadable(
         }
     }
     manifest.drop_lost_positions();
-    let what = if named {
-        "groups"
+    manifest.omitted.push(if named.is_empty() {
+        format!("grants, tenants, and any other topics and {HIDDEN_GROUPS}")
     } else {
-        "grants, tenants, and any other topics and groups"
-    };
-    manifest.omitted.push(format!(
-        "{what} that your token is not allowed to read. To back up everything, use an administrator's token"
-    ));
+        HIDDEN_GROUPS.to_owned()
+    });
     Ok(())
 }
 

@@ -62,8 +62,8 @@ pub(crate) struct RestoreArgs {
     /// With s3://: restore this backup, as `pubsub backups list` names it [default: the newest]
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
-    /// Restore only this topic. Repeat the option for more topics. With this option, grants (access rules) and tenants are not restored
-    /// [default: all topics]
+    /// Restore only this topic, or those that match a pattern with *, and their dead-letter topics. Repeat the option for more.
+    /// With this option, grants (access rules) and tenants are not restored [default: all topics]
     #[arg(long = "topic", value_name = "NAME")]
     topics: Vec<String>,
     /// Restore the one topic that --topic names under this name
@@ -177,9 +177,14 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
         }
         None => (Origin::Directory(&args.dir), finished_manifest(&args.dir)?),
     };
-    manifest.only(&args.topics)?;
-    if let Some(name) = &args.rename {
-        manifest.rename(name);
+    let selected = manifest.matching(&args.topics)?;
+    match &args.rename {
+        None => manifest.only(&manifest.with_dead_letters(selected)),
+        Some(name) if selected.len() == 1 => {
+            manifest.only(&selected);
+            manifest.rename(name);
+        }
+        Some(_) => return Err(Failure::usage("--as needs exactly one topic")),
     }
     if args.no_grants {
         manifest.grants = None;
@@ -407,7 +412,11 @@ impl<'a> Restore<'a> {
         let mut new_topics = BTreeSet::new();
         let mut too_old = false;
         let is_plain = self.manifest.version == FORMAT_PLAIN;
+        let dead_letter_topics = self
+            .manifest
+            .dead_letter_topics(&self.manifest.topic_names());
         for topic in &self.manifest.topics {
+            let holds_dead_letters = dead_letter_topics.contains(&topic.name);
             // Probe with an empty import. It changes nothing, but its result shows whether the
             // brokers support imports and whether the token may use them.
             let probe = if too_old {
@@ -442,13 +451,19 @@ impl<'a> Restore<'a> {
                 },
             };
             let created = match republished {
-                Ok(republished) => topics::create(&self.client, topic, self.args.rf, !republished)
-                    .await
-                    .map(|owned| Target {
-                        topic,
-                        republished,
-                        owned,
-                    }),
+                Ok(republished) => topics::create(
+                    &self.client,
+                    topic,
+                    self.args.rf,
+                    !republished,
+                    holds_dead_letters,
+                )
+                .await
+                .map(|owned| Target {
+                    topic,
+                    republished,
+                    owned,
+                }),
                 Err(failure) => Err(failure),
             };
             match created {

@@ -5,14 +5,26 @@ use crate::exit::Failure;
 use pubsub_core::limits::LARGE_BATCH_BYTES_MAX;
 use pubsub_core::record::{Batch, HEADER_BYTES};
 use sha2::{Digest, Sha256};
-use std::fs::File;
+use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{BufWriter, Read, Seek, Write};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// Number of bytes read at a time to compute a checksum.
 const CHUNK_BYTES: usize = 1 << 20;
+
+/// Returns the options that create or empty a file. Only its owner can read a new one.
+pub(super) fn private_file() -> OpenOptions {
+    let mut options = File::options();
+    options.write(true).create(true).truncate(true).mode(0o600);
+    options
+}
+
+/// Creates a directory and those above it, which only their owner can enter.
+pub(super) fn create_private_dir(dir: &Path) -> std::io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)
+}
 
 /// Writes one file of a backup, and computes its length and checksum.
 pub(super) struct FileWriter {
@@ -26,8 +38,8 @@ impl FileWriter {
     /// Creates the file, replacing anything that an earlier attempt left.
     pub(super) fn create(path: PathBuf) -> Result<Self, Failure> {
         let create = || {
-            path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
-            File::create(&path)
+            path.parent().map_or(Ok(()), create_private_dir)?;
+            private_file().open(&path)
         };
         let file = create().map_err(|error| at_path("create", &path, &error))?;
         Ok(Self {

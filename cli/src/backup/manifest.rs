@@ -1,6 +1,7 @@
 //! `manifest.json`, which describes a backup's contents and is stored beside the files that it
 //! lists.
 
+use super::files::private_file;
 use super::format::{
     EXTENDED_FEATURE_LEVEL, FORMAT_CHUNKED, FORMAT_CHUNKED_EXTENDED, FORMAT_CHUNKED_LEVEL_11,
     FORMAT_CHUNKED_QUEUES, FORMAT_PLAIN, FORMAT_STORED, FORMAT_STORED_EXTENDED,
@@ -8,6 +9,7 @@ use super::format::{
 };
 use super::missing::Missing;
 use crate::exit::Failure;
+use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::backup::chunks::Chunk;
 use pubsub_core::control::image::TopicConfig;
 use pubsub_core::feature::Feature;
@@ -380,6 +382,13 @@ impl Manifest {
         self.mark_incomplete();
     }
 
+    pub(super) fn omit_unreadable(&mut self, topic: &str) {
+        let what = format!("topic {topic}: your token is not allowed to read it");
+        if !self.omitted.contains(&what) {
+            self.omitted.push(what);
+        }
+    }
+
     /// Makes the backup in a subdirectory the backup of `dir`. Its files stay where they are.
     pub(super) fn move_up(&mut self, dir: &Path, subdirectory: &str) -> Result<(), Failure> {
         let prefix = |file: &mut PathBuf| *file = Path::new(subdirectory).join(&*file);
@@ -461,7 +470,7 @@ impl Manifest {
         let new = dir.join("manifest.json.new");
         let text = serde_json::to_vec_pretty(self).expect("keys are strings");
         let write = || {
-            let mut file = File::create(&new)?;
+            let mut file = private_file().open(&new)?;
             file.write_all(&text)?;
             file.sync_all()?;
             std::fs::rename(&new, &path)?;
@@ -470,15 +479,53 @@ impl Manifest {
         write().map_err(|error| at_path("write", &path, &error))
     }
 
-    /// If `names` is not empty, keeps only those topics, and removes the grants and tenants from
-    /// the manifest. Fails if a named topic is not in the backup.
-    pub(crate) fn only(&mut self, names: &[String]) -> Result<(), Failure> {
-        let is_missing = |name: &&String| !self.topics.iter().any(|topic| topic.name == **name);
-        if let Some(name) = names.iter().find(is_missing) {
-            let known = crate::output::list(self.topics.iter().map(|topic| &topic.name));
-            return Err(Failure::usage(format!("there is no topic {name}"))
-                .hint(format!("known topics: {known}")));
+    pub(crate) fn topic_names(&self) -> BTreeSet<String> {
+        self.topics.iter().map(|topic| topic.name.clone()).collect()
+    }
+
+    /// Returns the names that the dead-letter topics of `topics` have, or would have.
+    pub(crate) fn dead_letter_topics(&self, topics: &BTreeSet<String>) -> BTreeSet<String> {
+        let queues = self.groups.iter().flat_map(|group| &group.work);
+        let queues = queues.filter(|queue| topics.contains(&queue.topic));
+        let named = queues.filter_map(|queue| queue.dead_letter_topic.clone());
+        let usual = topics.iter().map(|name| format!("{name}{DEAD_LETTERS}"));
+        named.chain(usual).filter(|name| !name.is_empty()).collect()
+    }
+
+    /// Returns the topics that match names or patterns. Fails if one of those matches none.
+    pub(crate) fn matching(&self, selectors: &[String]) -> Result<BTreeSet<String>, Failure> {
+        let known = self.topic_names();
+        let mut found = BTreeSet::new();
+        for text in selectors {
+            let selector = text.parse::<Selector>().ok();
+            let matches = |name: &&String| {
+                *name == text || selector.as_ref().is_some_and(|it| it.rank(name).is_some())
+            };
+            if !known.iter().any(|name| matches(&name)) {
+                return Err(Failure::usage(format!("there is no topic {text}"))
+                    .hint(format!("known topics: {}", crate::output::list(&known))));
+            }
+            found.extend(known.iter().filter(matches).cloned());
         }
+        Ok(found)
+    }
+
+    /// Adds the dead-letter topics of `topics`, and theirs in turn. A job counts as finished once
+    /// its dead letter is written, so a copy without those topics would lose it.
+    pub(crate) fn with_dead_letters(&self, mut topics: BTreeSet<String>) -> BTreeSet<String> {
+        let known = self.topic_names();
+        loop {
+            let more = &self.dead_letter_topics(&topics) & &known;
+            if more.is_subset(&topics) {
+                return topics;
+            }
+            topics.extend(more);
+        }
+    }
+
+    /// If `names` is not empty, keeps only those topics, and removes the grants and tenants from
+    /// the manifest.
+    pub(crate) fn only(&mut self, names: &BTreeSet<String>) {
         if !names.is_empty() {
             self.topics.retain(|topic| names.contains(&topic.name));
             self.unavailable.retain(|what| {
@@ -492,7 +539,6 @@ impl Manifest {
             }
         }
         self.drop_lost_positions();
-        Ok(())
     }
 
     /// Removes committed offsets and queue settings for topics that are not in the backup.
@@ -570,7 +616,7 @@ impl Manifest {
 }
 
 /// Returns whether a saved selector matches one of `topics`.
-fn selects_any(saved: &WorkSettings, topics: &[String]) -> bool {
+fn selects_any(saved: &WorkSettings, topics: &BTreeSet<String>) -> bool {
     let selector = saved.topic.parse::<Selector>();
     selector.is_ok_and(|selector| topics.iter().any(|name| selector.rank(name).is_some()))
 }

@@ -60,10 +60,9 @@ impl Missing {
         }
     }
 
-    /// Describes the dead letters and redriven jobs that a transaction may hide.
-    pub(super) fn hidden_jobs(topic: &str, partition: u32) -> Self {
-        let what =
-            "any jobs behind a transaction that does not end (see `pubsub transaction list`)";
+    /// Describes the records that a transaction may hide.
+    pub(super) fn hidden(topic: &str, partition: u32) -> Self {
+        let what = "any records behind a transaction that outlasted --wait-for (see `pubsub transaction list`)";
         Self::in_partition(topic, partition, what)
     }
 

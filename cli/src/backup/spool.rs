@@ -47,12 +47,7 @@ impl<'a> Spool<'a> {
         let backing = match to {
             Destination::Directory(dir) => {
                 let path = dir.join(FILE);
-                let file = File::options()
-                    .read(true)
-                    .write(true)
-                    .create(true)
-                    .truncate(true)
-                    .open(&path);
+                let file = super::files::private_file().read(true).open(&path);
                 // The open file stays usable, and an interrupted backup does not leave it behind.
                 to.discard(Path::new(FILE));
                 Backing::File {

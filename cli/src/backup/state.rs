@@ -16,7 +16,9 @@ use super::transactions;
 use crate::exit::Failure;
 use pubsub_client::Client;
 use pubsub_client::backup::Backup;
+use pubsub_core::access::source_topic;
 use pubsub_core::backup::{Progress, cursor_after, split_cursor};
+use pubsub_core::ids::Offset;
 use pubsub_core::limits::GROUPS_TOPIC;
 use pubsub_core::wire::error::ProblemCode;
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,9 +56,9 @@ pub(super) async fn save<'a>(
     if manifest.selected.is_empty() {
         add_new_topics(client, manifest, |_| true).await?;
     } else {
-        add_redriven_jobs(client, manifest, &progress).await?;
+        add_dead_letter_topics(client, manifest, &progress).await?;
     }
-    let awaited = transactions::await_open(outage, manifest, &progress, args).await;
+    let awaited = transactions::await_open(outage, manifest, args).await;
     awaited.map_err(|failure| failure.about("open transactions"))?;
     let pending = collect(outage, manifest, Spool::create(to)?).await;
     let pending = pending.map_err(|failure| failure.about("delayed records"))?;
@@ -86,28 +88,37 @@ pub(super) async fn save<'a>(
     Ok(pending)
 }
 
-/// Adds the dead-letter topics that have unfinished redriven jobs of the selected topics.
-async fn add_redriven_jobs(
+/// Adds the dead-letter topics of the selected topics that were created since the backup began, and
+/// earlier ones that have unfinished redriven jobs. Notes those that the token may not read.
+async fn add_dead_letter_topics(
     client: &Client,
     manifest: &mut Manifest,
     progress: &BTreeMap<String, Vec<Progress>>,
 ) -> Result<(), Failure> {
-    let is_saved = |name: &str| manifest.topics.iter().any(|topic| topic.name == name);
-    let mut needed = Vec::new();
+    let saved = manifest.topic_names();
+    let mut needed = manifest.dead_letter_topics(&saved);
     for entry in progress.values().flatten() {
         if let Some(letters) = &entry.redriven
             && entry.has_redriven_jobs()
-            && is_saved(letters.topic.as_str())
-            && !is_saved(&entry.topic)
+            && saved.contains(letters.topic.as_str())
         {
-            needed.push(&entry.topic);
+            needed.insert(entry.topic.clone());
         }
     }
+    add_new_topics(client, manifest, |topic| needed.contains(&topic.name)).await?;
 
-    if needed.is_empty() {
-        return Ok(());
+    // A grant on a topic covers its default dead-letter topic.
+    let absent = &needed - &manifest.topic_names();
+    for name in absent
+        .iter()
+        .filter(|name| !saved.contains(source_topic(name)))
+    {
+        let read = Backup::new(client).export(name, 0, Offset::MAX).await;
+        if read.is_err_and(|error| error.problem_code() == Some(ProblemCode::Forbidden)) {
+            manifest.omit_unreadable(name);
+        }
     }
-    add_new_topics(client, manifest, |topic| needed.contains(&&topic.name)).await
+    Ok(())
 }
 
 /// Returns how far each group, and each consumer without a group, has processed each partition. The

@@ -21,11 +21,12 @@ pub(super) async fn create(
     topic: &SavedTopic,
     rf: Option<u32>,
     can_import: bool,
+    holds_dead_letters: bool,
 ) -> Result<bool, Failure> {
     let admin = client.admin();
     match admin.topic(&topic.name).await {
         Ok(found) => {
-            complete(client, topic, &found, can_import).await?;
+            complete(client, topic, &found, can_import, holds_dead_letters).await?;
             if can_import && rf.is_none() {
                 replicate_as_saved(client, topic, &found.config).await?;
             }
@@ -82,6 +83,7 @@ async fn complete(
     saved: &SavedTopic,
     found: &TopicDescription,
     can_import: bool,
+    holds_dead_letters: bool,
 ) -> Result<(), Failure> {
     let has = u32::try_from(found.partitions.len()).unwrap_or(u32::MAX);
     let wants = saved.partitions;
@@ -97,9 +99,10 @@ async fn complete(
         })
     };
 
-    // The owner's declaration lacks the partitions that were added outside it.
-    let grows = has < wants && found.config.owner.is_some();
-    if has != wants && !grows {
+    // The owner's declaration lacks the partitions that were added outside it. A dead-letter topic
+    // gets as many as its source has at the time, and no key depends on their number.
+    let grows = has < wants && (found.config.owner.is_some() || holds_dead_letters);
+    if (has < wants && !grows) || (has > wants && !holds_dead_letters) {
         return Err(mismatch());
     }
     let change = undeclared(&saved.config, &found.config).with_partitions(grows.then_some(wants));

@@ -242,22 +242,10 @@ impl Queue {
 
     /// Backs up the topic and its dead-letter topic, deletes both and the group, and restores them.
     async fn back_up_and_restore(&self) {
-        self.back_up_with_and_restore("").await;
-    }
-
-    /// Like [`Self::back_up_and_restore`], with more options for the backup.
-    async fn back_up_with_and_restore(&self, options: &str) {
-        let options = format!("--topic {}.dead {options}", self.topic.name);
-        self.back_up_topic_and_restore(&options).await;
-    }
-
-    /// Like [`Self::back_up_with_and_restore`], but selects only the queue's topic.
-    async fn back_up_topic_and_restore(&self, options: &str) {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("backup").display().to_string();
         let (group, topic) = (&self.group, &self.topic.name);
-        let backup = format!("backup {path} --topic {topic} {options}");
-        let (code, output) = self.cli(backup.trim_end()).await;
+        let (code, output) = self.cli(&format!("backup {path} --topic {topic}")).await;
         assert_eq!(code, 0, "{output}");
 
         for resource in [

@@ -41,7 +41,6 @@ const SITUATIONS: &[&str] = &[
     "a transaction commits records and an offset",
     "a transaction with an offset is aborted",
     "a broker restarts during a transaction",
-    "a backup is taken during a transaction",
     "a backup waits for a transaction",
     "a log with ended transactions is restored",
     "a partition with an open transaction is compacted",

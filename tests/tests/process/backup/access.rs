@@ -268,8 +268,8 @@ async fn after_a_restore_revoking_a_grant_still_stops_dead_letters() {
     // Only an administrator's backup has the principal. Restoring any other backup warns.
     let dir = TempDir::new().unwrap();
     let only = ["--topic", "shop"];
-    let manifest = done(&run(&source, 1, &owner, ("backup", dir.path()), &only).await);
-    assert_eq!(manifest["version"], 2);
+    let saved = run(&source, 1, &owner, ("backup", dir.path()), &only).await;
+    assert!(failed(&saved, 1).contains("not in the backup: topic foreign"));
     let renamed = ["--topic", "shop", "--as", "shop-copy"];
     let restored = run(&target, 1, &root, ("restore", dir.path()), &renamed).await;
     done(&restored);
@@ -299,7 +299,16 @@ async fn a_team_restores_the_share_group_settings_and_patterns_of_its_groups() {
     let mut owner = String::new();
     for (cluster, action) in [(&source, "backup"), (&target, "restore")] {
         owner = granted(cluster, "owner", &["publish", "read", "manage"]).await;
-        done(&run(cluster, 1, &owner, (action, dir.path()), &[]).await);
+        done(
+            &run(
+                cluster,
+                1,
+                &owner,
+                (action, dir.path()),
+                &["--topic", "shop*"],
+            )
+            .await,
+        );
     }
     let before = call(&source, "GET /groups/shop-workers", Value::Null).await;
     let after = call(&target, "GET /groups/shop-workers", Value::Null).await;
@@ -429,8 +438,8 @@ async fn no_broker_exports_or_imports_what_the_grants_do_not_allow() {
     call(&cluster, "PUT /admin/grants/blind", blind).await;
     let dir = TempDir::new().unwrap();
     let saved = run(&cluster, 1, &user, ("backup", dir.path()), &[]).await;
-    let manifest = done(&saved);
-    let warnings = String::from_utf8_lossy(&saved.stderr);
+    let warnings = failed(&saved, 1);
+    let manifest: Value = serde_json::from_slice(&saved.stdout).unwrap();
     assert!(
         warnings.contains("not in the backup: grants") && warnings.contains("backup: topic secret"),
         "{warnings}"
@@ -482,7 +491,14 @@ async fn a_backup_waits_for_a_transaction_whose_id_its_token_may_not_see() {
     );
 
     let dir = TempDir::new().unwrap();
-    let saved = run(&cluster, 2, &reader, ("backup", dir.path()), &[]).await;
+    let saved = run(
+        &cluster,
+        2,
+        &reader,
+        ("backup", dir.path()),
+        &["--topic", "shop"],
+    )
+    .await;
     assert!(saved.status.success(), "{saved:?}");
     let manifest: Value = serde_json::from_slice(&saved.stdout).unwrap();
     assert_eq!(manifest["topics"][0]["logs"][0]["records"], 1, "{manifest}");

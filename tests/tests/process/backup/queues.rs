@@ -1,8 +1,12 @@
-//! Backup and restore of rate limits, jitter, and snoozed and cancelled jobs.
+//! Backup and restore of work queues.
 
 use super::{call, done, pubsub};
+use anyhow::ensure;
+use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::{Cluster, Settings};
 use serde_json::{Value, json};
+use std::os::unix::fs::MetadataExt;
+use std::time::Duration;
 use tempfile::TempDir;
 
 pub(super) async fn single_broker() -> Cluster {
@@ -72,4 +76,53 @@ async fn a_queue_keeps_its_rate_limit_jitter_and_snoozed_and_cancelled_jobs() {
         json!([snoozed["state"], snoozed["attempts"], cancelled["state"]]),
         json!(["waiting", 0, "finished"])
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_selected_topic_brings_its_dead_letters_into_a_topic_with_more_partitions() {
+    let (source, target) = tokio::join!(single_broker(), single_broker());
+    let topic = |partitions: u32| json!({"name": "jobs", "partitions": partitions});
+    call(&source, "POST /admin/topics?wait=ready", topic(1)).await;
+    call(
+        &source,
+        "POST /topics/jobs/publish",
+        json!({"value": "fails"}),
+    )
+    .await;
+    let taken = take_one(&source).await;
+    let dead = json!({"topic": "jobs", "group_id": "workers", "dead": [taken["receipt"]]});
+    call(&source, "POST /ack", dead).await;
+    eventually("the job is finished", Duration::from_secs(30), async || {
+        ensure!(job(&source, 0).await["state"] == "finished");
+        Ok(())
+    })
+    .await;
+    call(
+        &source,
+        "PATCH /admin/topics/jobs",
+        json!({"partitions": 3}),
+    )
+    .await;
+
+    let dir = source.dir().join("backup");
+    let path = dir.to_str().unwrap();
+    done(&pubsub(&source, &["backup", path, "--topic", "jobs"]).await);
+
+    // This creates the dead-letter topic with three partitions, as a `Subscription` does.
+    call(&target, "POST /admin/topics?wait=ready", topic(3)).await;
+    let settings = json!({"topic": "jobs", "dead_letter_retention_ms": 86_400_000});
+    call(&target, "PATCH /groups/workers", settings).await;
+    done(&pubsub(&target, &["restore", path, "--topic", "jobs"]).await);
+
+    let redrive = call(
+        &target,
+        "POST /groups/workers/redrive",
+        json!({"topic": "jobs"}),
+    )
+    .await;
+    assert_eq!(redrive["redriven"], 1, "{redrive}");
+    assert_eq!(take_one(&target).await["value"], "fails");
+    for entry in [dir.clone(), dir.join("manifest.json")] {
+        assert_eq!(entry.metadata().unwrap().mode() & 0o077, 0, "{entry:?}");
+    }
 }

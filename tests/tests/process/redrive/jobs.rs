@@ -163,7 +163,7 @@ async fn a_backup_has_the_unfinished_jobs_with_their_ids_and_attempts() {
     queue.report("done", &jobs[..1]).await;
     queue.report("retry", &jobs[1..]).await;
 
-    queue.back_up_topic_and_restore("").await;
+    queue.back_up_and_restore().await;
     let mut jobs = queue.take(2).await;
     jobs.sort_by_key(|job| job["offset"].as_u64());
     let shown = |job: &Value| json!([job["partition"], job["offset"], job["attempt"]]);

@@ -8,9 +8,8 @@ use pubsub_tests::kafka::client::Client;
 use pubsub_tests::kafka::transactions::{Transactor, Version};
 use serde_json::Value;
 
-/// Longer than the backups below are told to wait.
+/// Shorter than a backup waits.
 const TRANSACTION_TIMEOUT_MS: i32 = 15_000;
-const SHORT_WAIT: &str = "--wait-for=5s";
 
 /// Opens a transaction in partition 0 that only its timeout ends.
 async fn abandon_transaction(queue: &Queue, topic: &str) {
@@ -37,7 +36,7 @@ async fn a_backup_has_a_dead_letter_that_was_written_behind_an_open_transaction(
     })
     .await;
 
-    queue.back_up_with_and_restore(SHORT_WAIT).await;
+    queue.back_up_and_restore().await;
     assert_eq!(queue.redrive().await, (1, 0, 0));
     assert_eq!(values(&queue.take(1).await), [1]);
 }

@@ -21,13 +21,17 @@ use tempfile::TempDir;
 const EARLIEST: i64 = -2;
 
 fn pubsub(cluster: &Cluster, arguments: &[&str]) -> String {
+    exits_with(0, cluster, arguments)
+}
+
+fn exits_with(code: i32, cluster: &Cluster, arguments: &[&str]) -> String {
     let mut command = Command::new(binary("pubsub"));
     let done = command
         .args(arguments)
         .env("PUBSUB_BROKERS", cluster.urls().join(","))
         .output()
         .unwrap();
-    assert!(done.status.success(), "{arguments:?}: {done:?}");
+    assert_eq!(done.status.code(), Some(code), "{arguments:?}: {done:?}");
     String::from_utf8(done.stdout).unwrap()
 }
 
@@ -230,7 +234,9 @@ async fn a_backup_has_committed_records_and_offsets_only() {
 
     let dir = TempDir::new().unwrap();
     let saved = dir.path().join("saved");
-    pubsub(
+    // The open transaction makes the backup incomplete.
+    exits_with(
+        1,
         &cluster,
         &[
             "backup",
@@ -242,7 +248,8 @@ async fn a_backup_has_committed_records_and_offsets_only() {
     );
     log.finish(&mut producer, false, 13).await;
     let other = Arc::new(Cluster::ready(settings()).await);
-    pubsub(&other, &["restore", saved.to_str().unwrap()]);
+    let restore = ["restore", saved.to_str().unwrap(), "--allow-partial"];
+    exits_with(1, &other, &restore);
     let restored = Log {
         topic: Topic::named(&other, name),
         cluster: other,
@@ -267,7 +274,7 @@ async fn a_backup_has_committed_records_and_offsets_only() {
     restored
         .transact(&mut restored.producer().await, 9..10, true)
         .await;
-    pubsub(&restored.cluster, &["restore", saved.to_str().unwrap()]);
+    exits_with(1, &restored.cluster, &restore);
 }
 
 #[tokio::test(flavor = "multi_thread")]

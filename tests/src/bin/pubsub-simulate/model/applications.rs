@@ -331,7 +331,6 @@ impl Run {
         let job = ["partition", "offset", "published-ms", "id"]
             .map(|name| &headers[format!("dead-letter-{name}")]);
         let job = format!("{job:?}");
-        self.redriven_to.insert(topic);
         let response = self.caller.send(self.via, &operation, &body).await?;
         if is_skipped {
             ensure!(items(&response.json()["skipped"]).len() == 1, "{response}");

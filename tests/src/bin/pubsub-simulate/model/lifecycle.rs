@@ -529,10 +529,6 @@ impl Run {
             self.topics[topic].grown &= saves_growth;
             self.restored(topic);
         }
-        self.reach(
-            "a backup is taken during a transaction",
-            self.transaction.is_open(),
-        );
         self.commit_without(&[0, 1], false).await?;
         self.await_delayed().await?;
         for topic in 0..TOPICS {
@@ -544,13 +540,10 @@ impl Run {
         self.read_all().await.context("after the restore")
     }
 
-    /// Runs a backup. Ends the open transaction meanwhile if the backup would wait for its timeout,
-    /// and in some other cases. The backup must then have the records behind it.
+    /// Runs a backup, and ends the open transaction meanwhile. The backup must then have the
+    /// records behind it.
     async fn back_up(&mut self, arguments: &[&str]) -> Result<()> {
-        let hides_jobs = |topic: &usize| self.transaction.writes_to(*topic);
-        let ends_transaction = self.transaction.is_open()
-            && (self.redriven_to.iter().any(hides_jobs) || self.started.is_multiple_of(2));
-        if !ends_transaction {
+        if !self.transaction.is_open() {
             return self.pubsub(arguments).await.map(drop);
         }
 

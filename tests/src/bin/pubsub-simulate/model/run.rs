@@ -45,8 +45,6 @@ pub(super) struct Run {
     /// partition yet.
     pub(super) delayed: Option<(usize, usize, Expected)>,
     pub(super) transaction: Transaction,
-    /// The topics to which a dead letter may ever have been redriven.
-    pub(super) redriven_to: BTreeSet<usize>,
     /// Every job receipt that the brokers have returned so far, with the index of its topic and of
     /// its queue.
     pub(super) receipts: BTreeSet<(usize, usize, String)>,
@@ -110,7 +108,6 @@ impl Run {
             tenant: prefix,
             delayed: None,
             transaction: Transaction::default(),
-            redriven_to: BTreeSet::new(),
             receipts: BTreeSet::new(),
             followers: Followers::default(),
             sqs: sqs::Model::default(),

@@ -32,10 +32,6 @@ impl Transaction {
     pub(super) fn is_open(&self) -> bool {
         self.is_open
     }
-
-    pub(super) fn writes_to(&self, topic: usize) -> bool {
-        self.partitions.iter().any(|(other, _)| *other == topic)
-    }
 }
 
 impl Run {
