@@ -4,8 +4,9 @@ mod value;
 
 use crate::record::Record;
 use crate::work::Condition;
+use serde_json::value::RawValue;
 use serde_json::{Map, Value};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 pub use value::ValueCondition;
 
 /// The maximum number of keys, key prefixes and conditions in one filter.
@@ -104,12 +105,18 @@ impl Filter {
     }
 }
 
-/// Parses a record's stored headers. A record without headers has an empty map.
+/// Parses a record's stored headers. A record without headers has an empty map. A number that would
+/// be printed differently than it was sent, such as `1.10` or one of 30 digits, becomes its text.
 pub fn parse_headers(json: &[u8]) -> Map<String, Value> {
-    match json {
-        [] => Map::new(),
-        json => serde_json::from_slice(json).unwrap_or_default(),
+    if json.is_empty() {
+        return Map::new();
     }
+    let raw: BTreeMap<String, &RawValue> = serde_json::from_slice(json).unwrap_or_default();
+    let parse = |text: &str| match serde_json::from_str(text) {
+        Ok(Value::Number(number)) if number.to_string() != text => text.into(),
+        parsed => parsed.unwrap_or_else(|_| text.into()),
+    };
+    Map::from_iter(raw.into_iter().map(|(name, it)| (name, parse(it.get()))))
 }
 
 /// Replaces each header that is not a string with its JSON text.
@@ -229,6 +236,14 @@ mod tests {
         assert!(!filter.matches(Some(b"a"), br#"{"kind":"order"}"#));
         assert!(!filter.matches(Some(b"a"), b""));
         assert!(Filter::default().matches(None, b""));
+    }
+
+    #[test]
+    fn a_number_in_a_header_is_compared_as_it_was_sent() {
+        for number in ["1.10", "1e999", "123456789012345678901234567890", "7"] {
+            let filter = filter(&[], &[], &[&format!("header:n={number}")]);
+            assert!(filter.matches(None, format!(r#"{{"n":{number}}}"#).as_bytes()));
+        }
     }
 
     #[test]

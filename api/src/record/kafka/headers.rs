@@ -2,10 +2,11 @@
 //! `{"base64": "…"}`, and the values of a repeated name become an array.
 
 use super::{put_bytes, put_varint, take_bytes, take_varint};
+use crate::filter::parse_headers;
 use crate::limits::BATCH_BYTES_MAX;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Map, Value};
+use serde_json::Value;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -138,9 +139,8 @@ impl Reader {
         if json.is_empty() {
             return all;
         }
-        let object: Map<String, Value> = serde_json::from_slice(json).unwrap_or_default();
         let mut by_name: BTreeMap<String, VecDeque<Value>> = BTreeMap::new();
-        for (name, value) in object {
+        for (name, value) in parse_headers(json) {
             let values = match value {
                 Value::Array(list) if self.may_repeat(&name, list.len()) => list.into(),
                 one => [one].into(),
@@ -211,6 +211,13 @@ mod tests {
             let json = String::from_utf8(headers.to_json()).unwrap();
             prop_assert_eq!(json.as_str(), if all.is_empty() { "" } else { &expected });
         }
+    }
+
+    #[test]
+    fn a_number_keeps_its_digits() {
+        let headers = Reader::new().read(br#"{"id":123456789012345678901234567890}"#, &[]);
+        let digits = b"123456789012345678901234567890".as_slice();
+        assert_eq!(Vec::from_iter(headers.iter()), [("id", Some(digits))]);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use crate::peer::patience::while_responsible;
 use crate::store::Store;
 use bytes::Bytes;
 use pubsub_core::control::image::Image;
-use pubsub_core::filter::{conditions_hold, header_texts};
+use pubsub_core::filter::{conditions_hold, header_texts, parse_headers};
 use pubsub_core::group::work::dead_letters::{
     GROUP_HEADER, has_valid_mark, is_dead_letter_in, is_for_another_group, original_offset,
 };
@@ -226,7 +226,7 @@ fn headers(record: &Record<'_>, filter: &[Condition]) -> Map<String, Value> {
             .windows(GROUP_HEADER.len())
             .any(|part| part == GROUP_HEADER.as_bytes());
     if needed {
-        serde_json::from_slice(record.headers).unwrap_or_default()
+        parse_headers(record.headers)
     } else {
         Map::new()
     }

@@ -17,6 +17,7 @@ use crate::service::queue::sqs::{self, Queue};
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use pubsub_core::filter::parse_headers;
 use pubsub_core::group::redrive::ADDED_HEADERS;
 use pubsub_core::group::work::dead_letters::{
     ATTEMPTS_HEADER, OFFSET_HEADER, PARTITION_HEADER, PUBLISHED_HEADER, TOPIC_HEADER,
@@ -180,10 +181,7 @@ fn parsed<T: FromStr>(headers: &Headers, name: &str) -> Option<T> {
 
 fn message<'a>(input: &Receive, account: &Account, queue: &Queue, job: &'a Job) -> Message<'a> {
     let record = job.record();
-    let headers: Headers = match record.headers {
-        [] => Headers::new(),
-        text => serde_json::from_slice(text).unwrap_or_default(),
-    };
+    let headers = parse_headers(record.headers);
     let origin = Origin::of(queue, job, &headers);
     let id = parsed(&headers, ID_HEADER).unwrap_or_else(|| {
         message_id(
