@@ -425,11 +425,14 @@ fn delivery(work: &WorkStatus) -> String {
         0 => String::new(),
         percent => format!(", randomly shortened by up to {percent}%"),
     };
+    let initial = match work.backoff_initial_ms.min(work.backoff_max_ms) {
+        0 => "0s".to_owned(),
+        ms => format!("{:?}", Duration::from_millis(ms)),
+    };
     format!(
         "delivery      {}, {limit}{rate}\n\
-         backoff       {:?}, multiplied by {} after each further failure, up to {:?}{jitter}",
+         backoff       {initial}, multiplied by {} after each further failure, up to {:?}{jitter}",
         if work.paused { "paused" } else { "active" },
-        Duration::from_millis(work.backoff_initial_ms.min(work.backoff_max_ms)),
         work.backoff_multiplier.get(),
         Duration::from_millis(work.backoff_max_ms),
     )

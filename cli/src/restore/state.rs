@@ -73,7 +73,17 @@ pub(super) async fn import_progress(
         all.push(progress);
     }
     // Redriven jobs belong to the queue of another topic, which a copy must not change.
-    all.retain(|progress| !(is_copy && progress.has_redriven_jobs()));
+    if all
+        .extract_if(.., |it| is_copy && it.has_redriven_jobs())
+        .count()
+        > 0
+    {
+        say(&format!(
+            "[WARN] {} has dead letters that were redriven and are unfinished. Under another name, \
+             no queue delivers them: read them from the topic",
+            topic.name
+        ));
+    }
     let imports = all.into_iter().map(|progress| async move {
         let Some(log) = topic
             .logs

@@ -255,7 +255,8 @@ impl Printer {
 
 /// Returns whether a text or binary value has a line break. In other JSON, that is only layout.
 fn has_line_break(record: &ReadRecord) -> bool {
-    record.value.get().starts_with('"') && value_of(record).contains(&b'\n')
+    let breaks = |value: Vec<u8>| value.contains(&b'\n') || value.ends_with(b"\r");
+    record.value.get().starts_with('"') && breaks(value_of(record))
 }
 
 /// Returns JSON on one line. Line breaks outside strings are only formatting, so they can be
