@@ -32,7 +32,7 @@ use pubsub_api::ids::{Offset, TopicId};
 use pubsub_api::wire::client::{Committed, Polled, Subscribed, SubscribedPartition, Unsubscribed};
 use pubsub_api::wire::error::ProblemCode;
 use pubsub_api::wire::gap::{Gap, GapReason};
-use reader::Reader;
+use reader::{Reader, read_ms_of, with_read_ms};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -374,10 +374,9 @@ impl Consumer {
     async fn commit_at(&mut self, partition: u32, offset: i64) -> Result<(), ConsumeError> {
         self.heartbeat.require_id()?;
         self.places.committing(partition, offset);
-        let sent = self
-            .transport
-            .json::<Committed>(self.reader.commit(self.places.topic(), partition, offset))
-            .await;
+        let commit = self.reader.commit(self.places.topic(), partition, offset);
+        let commit = with_read_ms(commit, self.places.read_ms(partition));
+        let sent = self.transport.json::<Committed>(commit).await;
         match sent {
             Ok(committed) => {
                 self.places
@@ -615,6 +614,7 @@ impl Consumer {
                 .query_opt("prefer_replica", self.config.prefer_replica)
                 .formats(self.transport.formats)
                 .patience(wait + ANSWER_SLACK);
+            let request = with_read_ms(request, self.places.read_ms(partition));
             let request = match self.filters_since {
                 None => with_filter(request, &self.filter),
                 Some(_) => request,
@@ -625,6 +625,16 @@ impl Consumer {
     }
 
     fn take(&mut self, partition: u32, mut polled: Polled, answer: &Answer) -> Batch {
+        if polled
+            .gaps
+            .iter()
+            .any(|it| it.reason == GapReason::Truncated)
+        {
+            self.places.rewind(partition, polled.next_offset);
+        }
+        if polled.high_watermark.is_some() {
+            self.places.note_read(partition, read_ms_of(answer));
+        }
         let records = std::mem::take(&mut polled.records);
         polled.records = self.places.hand_out(partition, records, polled.next_offset);
         if let Some(topic) = self.places.topic().filter(|_| !polled.records.is_empty()) {

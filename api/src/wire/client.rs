@@ -47,6 +47,9 @@ pub const RECORD_HEADER_PREFIX: &str = "pubsub-header-";
 
 /// Response header: the partition's log end, which includes uncommitted records.
 pub const LOG_END_HEADER: &str = "x-pubsub-log-end";
+/// Response header of a poll: its time, in milliseconds since 1970. A consumer sends it back with
+/// the offsets that it got then, which must not pass newer records.
+pub const READ_MS_HEADER: &str = "x-pubsub-read-ms";
 /// Response header for metadata changes: the version of the cluster metadata that contains the
 /// change, as `epoch.version`.
 pub const METADATA_HEADER: &str = "x-pubsub-metadata";

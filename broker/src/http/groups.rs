@@ -3,6 +3,7 @@
 pub(crate) mod lag;
 pub(crate) mod reset;
 
+use crate::http::read::poll::read_ms;
 use crate::http::serve::json::read_value;
 use crate::http::serve::{App, Call, Segments, Whole};
 use crate::service::error::ServiceResult;
@@ -92,7 +93,8 @@ pub(crate) async fn unsubscribe(State(app): State<App>, whole: Whole) -> Service
 )]
 pub(crate) async fn commit(State(app): State<App>, whole: Whole) -> ServiceResult<Json<Committed>> {
     let (request, topic_id) = commit_request(&whole)?;
-    groups::commit(&app, &whole.cx, request, topic_id)
+    let read_ms = read_ms(&whole.headers, |text| text.parse().ok())?;
+    groups::commit(&app, &whole.cx, request, topic_id, read_ms)
         .await
         .map(Json)
 }

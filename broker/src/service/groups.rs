@@ -13,6 +13,7 @@ use crate::service::error::{ServiceError, ServiceResult, group as group_error, p
 use crate::service::groups::coordinator::coordinator_deadline;
 use crate::service::queue::dead_letters::work_status;
 use crate::service::read::offsets::end_of;
+use crate::service::read::overwritten::within_read;
 use crate::service::read::reader::{
     Committing, Identity, Joining, ReaderSession, instance, reader,
 };
@@ -147,15 +148,17 @@ pub(crate) async fn unsubscribe(
 }
 
 /// Commits an offset. If `topic_id` is given, the topic must have that id. Otherwise the consumer
-/// must have read it, if it was recreated.
+/// must have read it, if it was recreated. The commit covers no record that is newer than `read_ms`
+/// and has taken the offset of a lost one.
 pub(crate) async fn commit(
     service: &Service,
     cx: &Context,
     request: CommitRequest,
     topic_id: Option<TopicId>,
+    read_ms: Option<i64>,
 ) -> ServiceResult<Committed> {
     cx.may_consume(&request.topic, request.group_id.as_ref())?;
-    let offset = finished(&request)?;
+    let mut offset = finished(&request)?;
     let instance = request
         .instance
         .map(|text| instance(text, "body"))
@@ -167,6 +170,10 @@ pub(crate) async fn commit(
     let topic = topic_with_id(service, cx, &request.topic, topic_id).await?;
     let tp = topic.partition_or_only(request.partition, "body")?;
     let partition = tp.partition;
+    if let Some(read_ms) = read_ms {
+        let next = Box::pin(within_read(service, &topic, tp, (behind(offset), read_ms))).await?;
+        offset = next.cast_signed() - 1;
+    }
     if let Ok(offset) = u64::try_from(offset) {
         check_end(service, &topic, tp, offset).await?;
     }

@@ -5,7 +5,7 @@ pub(crate) mod formats;
 pub(crate) mod history;
 pub(crate) mod lookup;
 pub(crate) mod offsets;
-mod overwritten;
+pub(in crate::service) mod overwritten;
 pub(crate) mod page;
 pub(crate) mod poll;
 pub(crate) mod reader;

@@ -12,6 +12,7 @@ use crate::signals::say;
 use pubsub_client::Client;
 use pubsub_client::consumer::{Batch, ConsumeError, Consumer, Start};
 use pubsub_core::ids::Offset;
+use pubsub_core::wire::gap::GapReason;
 use std::collections::BTreeMap;
 use std::pin::pin;
 
@@ -143,6 +144,15 @@ impl Run<'_, '_> {
                 Err(error) => return Err(failure_of(error)),
             };
             let lag = batch.lag;
+            for gap in batch
+                .gaps
+                .iter()
+                .filter(|it| it.reason == GapReason::Truncated)
+            {
+                // Other records have these offsets now.
+                let uncommitted = &mut self.out.source.uncommitted;
+                uncommitted.retain(|partition, _| gap.partition != Some(*partition));
+            }
             self.tell(&batch);
             self.print(batch).await?;
             let is_last = self.out.left == 0 || (self.args.until_end && self.is_at_end());

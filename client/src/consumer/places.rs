@@ -27,6 +27,8 @@ struct Position {
     start: Offset,
     /// Whether the start position must be committed even though no record was processed.
     keep: bool,
+    /// The time of the poll that led here. By it, brokers tell if the log has lost records since.
+    read_ms: Option<i64>,
 }
 
 impl Position {
@@ -38,6 +40,7 @@ impl Position {
             tried: None,
             start: next,
             keep: false,
+            read_ms: None,
         }
     }
 
@@ -135,9 +138,7 @@ impl Places {
         let known = self.truncation_version;
         for truncation in truncations.iter().filter(|it| it.version > known) {
             self.truncation_version = self.truncation_version.max(truncation.version);
-            if let Some(place) = self.by_partition.get_mut(&truncation.partition) {
-                place.rewind_to(truncation.offset);
-            }
+            self.rewind(truncation.partition, truncation.offset);
         }
         self.truncation_version > known
     }
@@ -270,6 +271,23 @@ impl Places {
         records
     }
 
+    pub(super) fn read_ms(&self, partition: u32) -> Option<i64> {
+        self.by_partition.get(&partition)?.read_ms
+    }
+
+    pub(super) fn note_read(&mut self, partition: u32, read_ms: Option<i64>) {
+        if let Some(place) = self.by_partition.get_mut(&partition) {
+            place.read_ms = read_ms;
+        }
+    }
+
+    /// Goes back to `end`, from where on the partition has other records than those that were read.
+    pub(super) fn rewind(&mut self, partition: u32, end: Offset) {
+        if let Some(place) = self.by_partition.get_mut(&partition) {
+            place.rewind_to(end);
+        }
+    }
+
     /// Continues reading from `offset`.
     pub(super) fn seek(&mut self, partition: u32, offset: Offset) {
         let place = self
@@ -280,6 +298,7 @@ impl Places {
             next: offset,
             finished: None,
             start: offset,
+            read_ms: None,
             ..*place
         };
     }
@@ -318,7 +337,7 @@ impl Places {
     pub(super) fn fenced(&mut self, partition: u32) {
         if let Some(place) = self.by_partition.get_mut(&partition) {
             *place = Position {
-                start: place.start,
+                read_ms: place.read_ms,
                 ..Position::at(place.start, place.committed)
             };
         }

@@ -1,10 +1,11 @@
 //! A consumer's identity, and the requests that carry it.
 
 use super::ConsumerConfig;
-use crate::transport::Request;
+use crate::transport::{Answer, Request};
 use pubsub_api::ids::{ConsumerId, GroupId, InvalidName, Offset, TopicId};
 use pubsub_api::wire::client::{
-    CommitRequest, SubscribeRequest, Subscribed, SubscribedPartition, UnsubscribeRequest,
+    CommitRequest, READ_MS_HEADER, SubscribeRequest, Subscribed, SubscribedPartition,
+    UnsubscribeRequest,
 };
 use pubsub_api::wire::selected::{SelectedTopic, SubscribeTopics, TopicCommit, UnsubscribeTopics};
 use reqwest::Method;
@@ -210,6 +211,19 @@ fn made_up_name() -> String {
         std::process::id(),
         rand::random::<u32>()
     )
+}
+
+/// Returns the time of a poll's response.
+pub(super) fn read_ms_of(answer: &Answer) -> Option<i64> {
+    answer.header(READ_MS_HEADER)?.parse().ok()
+}
+
+/// Tells the broker when the offset in a poll or a commit was reached.
+pub(super) fn with_read_ms(request: Request, read_ms: Option<i64>) -> Request {
+    match read_ms {
+        Some(ms) => request.header(READ_MS_HEADER, ms.into()),
+        None => request,
+    }
 }
 
 #[cfg(test)]

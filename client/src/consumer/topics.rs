@@ -2,7 +2,7 @@
 
 use super::batch::log_gaps;
 use super::heartbeat::Heartbeat;
-use super::reader::Reader;
+use super::reader::{Reader, read_ms_of, with_read_ms};
 use super::{ConsumeError, ConsumerConfig};
 use crate::filtering::with_filter;
 use crate::transport::{CallError, Request, Transport};
@@ -37,6 +37,9 @@ pub struct TopicsConsumer {
     topics: BTreeMap<String, SelectedTopic>,
     /// The topic, partition and offset of each record of the last poll.
     returned: Vec<(String, u32, Offset)>,
+    /// The time of the last response, and of the one that `returned` is from.
+    read_ms: Option<i64>,
+    returned_ms: Option<i64>,
     /// How many of `returned` count as processed.
     processed: usize,
     /// For each partition, the commit of its last processed record, until that is stored.
@@ -67,6 +70,8 @@ impl TopicsConsumer {
             first: None,
             topics: BTreeMap::new(),
             returned: Vec::new(),
+            read_ms: None,
+            returned_ms: None,
             processed: 0,
             due: BTreeMap::new(),
         };
@@ -109,6 +114,7 @@ impl TopicsConsumer {
         self.processed = 0;
         self.topics.clear();
         self.returned.clear();
+        self.returned_ms = self.read_ms;
         if self.reader.has_offsets() {
             let topics = polled.topics.iter();
             self.topics
@@ -151,6 +157,7 @@ impl TopicsConsumer {
         }
 
         self.position = Some(polled.position.clone());
+        self.read_ms = read_ms_of(&response);
         self.reader.member_epoch = Some(polled.member_epoch);
         if let Some(renewal) = self.reader.topics_subscription() {
             let session = Duration::from_millis(polled.session_timeout_ms);
@@ -233,6 +240,7 @@ impl TopicsConsumer {
         for ((name, partition), offset) in last {
             if let Some(topic) = self.topics.get(name) {
                 let commit = self.reader.topic_commit(topic, partition, offset);
+                let commit = with_read_ms(commit, self.returned_ms);
                 self.due.insert((topic.topic_id, partition), commit);
             }
         }

@@ -4,7 +4,7 @@
 // records come in order of offset and none comes twice in one session. What is kept beyond a session is only what was committed.
 
 import { TakenOver, UNNAMED, Unavailable, refusedWith } from './errors.js';
-import { reportGap } from './gaps.js';
+import { READ_MS, reportGap } from './gaps.js';
 import { FILTER, FLAG, FORMATS, FUNCTION, MILLISECONDS, START, TEXT, WHOLE } from './options.js';
 import { checked, filterQuery, formatFields, isSelector, placeOf, refuseNamedFilter, segment } from './options.js';
 import { Places } from './places.js';
@@ -313,7 +313,7 @@ export class Consumer {
   /** @param {number} partition @param {number} offset */
   async #commitTo(partition, offset, topic_id = this.#places.readTopicId) {
     this.#places.committing(partition, offset);
-    const answer = await this.#member.ask('/commit', { topic_id, partition, offset });
+    const answer = await this.#member.ask('/commit', { topic_id, partition, offset, readMs: this.#places.readMs(partition) });
     this.#places.committed(partition, Math.max(Number(answer.committed), offset));
   }
 
@@ -393,7 +393,7 @@ export class Consumer {
 
       for (const gap of body.gaps ?? []) reportGap(this.#transport, gap, this.#topic, this.#options);
       // A partition that was just assigned is read once its start is known.
-      this.#outdated = !this.#places.take(cursors, body);
+      this.#outdated = !this.#places.take(cursors, body, reply.readMs);
       if (body.records.length > 0 || performance.now() - asked >= wait / 2) return;
 
       // A filtered scan that stopped early continues at the same broker. A broker that is stopping responds without progress.
@@ -405,9 +405,11 @@ export class Consumer {
   /** @param {Map<number, number>} cursors @param {number} wait */
   #request(cursors, wait) {
     const { maxRecords, preferReplica } = this.#options;
+    const times = [...cursors.keys()].map((partition) => [partition, this.#places.readMs(partition)]).filter(([, ms]) => ms);
     return {
       method: 'GET',
       path: '/poll',
+      headers: times.length > 0 ? { [READ_MS]: times.map((time) => time.join(':')).join(',') } : undefined,
       query: {
         topic: this.#topic,
         partition: this.#assigned.length === 1 ? this.#assigned[0] : undefined,

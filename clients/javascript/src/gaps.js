@@ -1,5 +1,8 @@
 // Tells the application about records that a reader has missed.
 
+/** Has the time of a poll. Sent back with the offsets that it led to, it lets brokers tell if a log has lost records since. */
+export const READ_MS = 'x-pubsub-read-ms';
+
 /**
  * @typedef {object} Gap
  * @property {string | null} topic Null if a selector's stream cannot tell which topic it has lost.

@@ -4,6 +4,7 @@
 // one that it knows, or asked for: a renewed membership jumps over no record that nobody has read. If
 // somebody else moved the group, that counts.
 
+import { isRewound } from './gaps.js';
 import { startText } from './options.js';
 import { fromWire } from './records.js';
 
@@ -18,6 +19,7 @@ import { fromWire } from './records.js';
  * @property {number | undefined} committed The last one that the group has finished, once that was told.
  * @property {number | undefined} tried The last one that was asked to be committed: it may be.
  * @property {number} start Where uncommitted work begins.
+ * @property {string} [readMs] The time of the poll that led here.
  * @property {boolean} keep Whether the start is to be committed although nothing was finished.
  */
 
@@ -181,8 +183,9 @@ export class Places {
    * there are records of partitions that were not asked for.
    * @param {Map<number, number>} cursors
    * @param {any} body
+   * @param {string} [readMs] The time of the poll.
    */
-  take(cursors, body) {
+  take(cursors, body, readMs) {
     const places = [...this.#places];
     const current = new Map(places.filter(([partition, { next }]) => cursors.get(partition) === next));
     let expected = true;
@@ -197,12 +200,21 @@ export class Places {
       }
       expected &&= cursors.has(record.partition);
     }
-    for (const { partition, next_offset: next } of body.partitions ?? []) {
-      // Compaction and retention leave offsets without records; the broker says where the next ones are.
+    const rewound = (body.gaps ?? []).filter(isRewound).map((/** @type {import('./gaps.js').Gap} */ gap) => gap.partition);
+    for (const { partition, next_offset: next, lag } of body.partitions ?? []) {
       const place = current.get(Number(partition));
-      if (place) place.next = Math.max(place.next, Number(next));
+      if (!place) continue;
+      if (rewound.includes(partition)) this.#rewind(partition, Number(next));
+      // Compaction and retention leave offsets without records; the broker says where the next ones are.
+      place.next = Math.max(place.next, Number(next));
+      if (lag !== null) place.readMs = readMs;
     }
     return expected;
+  }
+
+  /** Returns the time of the poll that led to a partition's place. @param {number} partition */
+  readMs(partition) {
+    return this.#at(partition).readMs;
   }
 
   /** Hands out what waits, or so many records of it. @param {number} [count] @returns {ConsumedRecord[]} */
@@ -251,7 +263,7 @@ export class Places {
    */
   refused(partition) {
     const place = this.#places.get(partition);
-    if (place) this.#restart(partition, placeAt(place.start, place.committed));
+    if (place) this.#restart(partition, { ...placeAt(place.start, place.committed), readMs: place.readMs });
   }
 
   /** Returns a place; one that is not kept for a partition that was never given. @param {number} partition */

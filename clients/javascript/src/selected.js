@@ -8,8 +8,8 @@ import { fromWire } from './records.js';
 
 /**
  * @typedef {import('./records.js').ConsumedRecord} ConsumedRecord
- * @typedef {{ topic: string, topic_id: string, member_epoch: number, error?: string }} Topic
- * @typedef {{ topic: string, topic_id: string, partition: number, offset: number, member_epoch?: number }} Commit
+ * @typedef {{ topic: string, topic_id: string, member_epoch: number, error?: string, readMs?: string }} Topic
+ * @typedef {{ topic: string, topic_id: string, partition: number, offset: number, member_epoch?: number, readMs?: string }} Commit
  */
 
 /** The time that a poll may take beyond its wait: the broker may first have to join topics and commit their start offsets. */
@@ -74,7 +74,7 @@ export class SelectedTopics {
       const reply = await this.#member.send(this.#request(waitMs, signal));
       const polled = this.#transport.parseRecords(reply);
       for (const gap of polled.gaps ?? []) this.#noteGap(gap);
-      this.#accept(polled);
+      this.#accept(polled, reply.readMs);
 
       // A broker that is stopping responds at once, without progress.
       const isEarly = performance.now() - sentAt < waitMs / 2;
@@ -108,10 +108,13 @@ export class SelectedTopics {
     return { method: 'GET', path: '/poll', query, patienceMs: waitMs + RESPONSE_SLACK_MS, signal };
   }
 
-  /** @param {{ records: any[], topics: Topic[], position: string, member_epoch: number, session_timeout_ms: number, warnings?: string[] }} polled */
-  #accept(polled) {
+  /**
+   * @param {{ records: any[], topics: Topic[], position: string, member_epoch: number, session_timeout_ms: number, warnings?: string[] }} polled
+   * @param {string} [readMs]
+   */
+  #accept(polled, readMs) {
     this.#position = polled.position;
-    this.#topics = new Map(polled.topics.map((topic) => [topic.topic, topic]));
+    this.#topics = new Map(polled.topics.map((topic) => [topic.topic, { ...topic, readMs }]));
     this.#waiting = polled.records.map((wire) => fromWire(wire.topic, wire));
     for (const record of this.#waiting) this.#sources.set(record, this.#topic(record.topic));
 
@@ -215,9 +218,9 @@ export class SelectedTopics {
 
   /** @param {{ topic?: string, partition: number, offset: number }} record @returns {Commit} */
   #commitOf(record) {
-    const { topic, topic_id, member_epoch } = this.#sources.get(record) ?? this.#topic(topicOf(record));
+    const { topic, topic_id, member_epoch, readMs } = this.#sources.get(record) ?? this.#topic(topicOf(record));
     const { partition, offset } = record;
-    return { topic, topic_id, partition, offset, member_epoch: this.#options.group === undefined ? undefined : member_epoch };
+    return { topic, topic_id, partition, offset, readMs, member_epoch: this.#options.group === undefined ? undefined : member_epoch };
   }
 
   /** @param {string} name */

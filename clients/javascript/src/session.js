@@ -4,6 +4,7 @@
 // told last, and does not say which partitions it reads: that renews the session and changes nothing else, however late it arrives.
 
 import { OutcomeUnknown, TakenOver, Unavailable, refusedWith } from './errors.js';
+import { READ_MS } from './gaps.js';
 import { isSelector } from './options.js';
 import { joined, left, madeUpName, unlessEnding } from './process.js';
 import { randomId } from './transport.js';
@@ -116,14 +117,15 @@ export class Member {
    * Asks for something as a member. One that is none any more is told so even if an earlier try may have been carried out: it learns
    * what became of that when it joins again.
    * @param {string} path
-   * @param {Record<string, unknown>} more
+   * @param {Record<string, unknown>} more The fields of the body, and `readMs` for a commit.
    * @param {AbortSignal} [signal]
    * @returns {Promise<any>}
    */
-  async ask(path, more, signal) {
+  async ask(path, { readMs, ...more }, signal) {
     const body = { topic: this.#topic, ...this.fields, ...more };
+    const headers = readMs ? { [READ_MS]: String(readMs) } : undefined;
     try {
-      return this.#transport.parse(await this.send({ method: 'POST', path, body, signal }));
+      return this.#transport.parse(await this.send({ method: 'POST', path, body, headers, signal }));
     } catch (error) {
       const cause = error instanceof OutcomeUnknown ? error.cause : undefined;
       throw refusedWith(cause, ['MEMBER_FENCED', 'GROUP_BUSY']) ? cause : error;

@@ -37,7 +37,7 @@ import { judge } from './transport.js';
 /** @typedef {FollowOptions & import('./options.js').FilterOptions & import('./options.js').FormatOptions} StreamOptions */
 /** @typedef {'connecting' | 'open' | 'reconnecting' | 'closed'} StreamState */
 /** @typedef {import('./gaps.js').Gap} Gap */
-/** @typedef {{ topic: string, topic_id?: string, partition: number, offset: number }} Position */
+/** @typedef {{ topic: string, topic_id?: string, partition: number, offset: number, readMs?: number }} Position */
 
 /**
  * What a stream tells: `kind` is `record`, `control`, `rebalance`, `gap`, `warning` or what newer brokers send.
@@ -449,8 +449,9 @@ export class Stream {
     const kind = message.event || 'message';
     if (kind === 'error') {
       const problem = { ...data, status: Number(data.status ?? 500) };
-      // A token that ended has a successor, perhaps: opening the stream again tells.
-      const isFinal = judge(problem.status, problem) === 'no' && problem.code !== 'UNAUTHENTICATED';
+      // A token or a membership that ended has a successor, perhaps: opening the stream again tells.
+      const mayContinue = ['UNAUTHENTICATED', 'MEMBER_FENCED'].includes(problem.code) && !problem.taken_over;
+      const isFinal = judge(problem.status, problem) === 'no' && !mayContinue;
       if (isFinal) throw this.#member.seen(refusal(this.#broker, problem));
 
       if (problem.code === 'UNAUTHENTICATED' && this.#token !== undefined) {
@@ -472,7 +473,7 @@ export class Stream {
       this.#lastEventId += `~${data.partition}:${data.offset}~${data.ts_ms}`;
     }
     if (data.topic_id !== undefined && this.#member.isNamed) this.#noteSource(record, data.topic_id);
-    if (this.#member.isNamed) this.#handed.set(keyOf(record), this.#positionOf(record));
+    if (this.#member.isNamed) this.#handed.set(keyOf(record), { ...this.#positionOf(record), readMs: record.timestampMs });
     spansOf(this.#transport, record.topic, this.#options.group)?.receive([record]);
     return { kind, data, id: message.id, record };
   }

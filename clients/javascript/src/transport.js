@@ -8,6 +8,7 @@ import { Cooldown } from './cooldown.js';
 import { Bearer } from './credentials.js';
 import { LoggedOut, MalformedAnswer, OutcomeUnknown, Unavailable, detailText, refusal } from './errors.js';
 import { unsupported } from './features.js';
+import { READ_MS } from './gaps.js';
 import { CLUSTER_HEADER, Identity } from './identity.js';
 import { parse, stringify, withValueTexts } from './json.js';
 import { Backoff, RETRY, pause, unlessAborted } from './retry.js';
@@ -47,7 +48,8 @@ import { EndUserTokens } from './tokens.js';
 
 /**
  * An answer of success. `response` is there for a stream, `text` for everything else. `token` is the end user's that was accepted.
- * @typedef {{ broker: string, text: string, response?: Response, token?: string, retries: number, unknownTries: number }} Reply
+ * @typedef {{ text: string, response?: Response, token?: string, readMs?: string }} Success
+ * @typedef {Success & { broker: string, retries: number, unknownTries: number }} Reply
  */
 
 /**
@@ -60,7 +62,7 @@ import { EndUserTokens } from './tokens.js';
 
 /**
  * What one broker made of a request, and the cluster id in its response.
- * @typedef {(Failure | { text: string, response?: Response }) & { cluster?: string | null }} Exchange
+ * @typedef {(Failure | Success) & { cluster?: string | null }} Exchange
  */
 
 const FOREIGN_TEXT_MAX = 200;
@@ -277,7 +279,7 @@ export class Transport {
    * @param {Request} request
    * @param {string | undefined} body
    * @param {string} requestId
-   * @returns {Promise<Failure | { text: string, response?: Response, token?: string }>}
+   * @returns {Promise<Failure | Success>}
    */
   async #attempt(broker, request, body, requestId) {
     if (this.tokens) {
@@ -316,7 +318,7 @@ export class Transport {
    * @param {Request} request
    * @param {string | undefined} body
    * @param {string} requestId
-   * @returns {Promise<Failure | { text: string, response?: Response, token: string }>}
+   * @returns {Promise<Failure | Success>}
    */
   async #attemptAsEndUser(tokens, broker, request, body, requestId) {
     let token;
@@ -336,7 +338,7 @@ export class Transport {
       ? { ...request, method: 'POST', headers: { ...request.headers, 'content-type': 'application/vnd.pubsub.token' } }
       : { ...request, headers: { ...request.headers, authorization: `Bearer ${token}` } };
     const result = await this.#exchange(broker, sent, isInBody ? token : body, requestId);
-    if (!('verdict' in result)) return { text: result.text, response: result.response, token };
+    if (!('verdict' in result)) return { text: result.text, response: result.response, readMs: result.readMs, token };
 
     if (result.problem?.status === 401) tokens.reject(token);
     return result;
@@ -425,7 +427,7 @@ export class Transport {
       const cluster = response.headers.get(CLUSTER_HEADER);
       if (response.ok && request.stream) return { text: '', response, cluster };
       const text = await unlessAborted(response.text(), abort.signal);
-      if (response.ok) return { text, cluster };
+      if (response.ok) return { text, cluster, readMs: response.headers.get(READ_MS) ?? undefined };
       const failure = this.#failure(broker, response, text);
       const isUnnamed = response.status === 401 && failure.problem?.code === 'UNAUTHENTICATED' && !headers.authorization;
       if (!isUnnamed || !this.#bearer.headers(broker, true).authorization) return { ...failure, cluster };

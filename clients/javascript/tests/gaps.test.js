@@ -2,6 +2,8 @@
 
 import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
+import { cpSync, renameSync, rmSync } from 'node:fs';
+import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import { Client } from 'pubsub-client';
 import { Cluster } from './cluster.js';
@@ -107,4 +109,39 @@ test('a stream does not commit to a recreated topic', options, async () => {
   await stream.commit();
   await stream.close();
   assert.equal(await next(client.consumer(topic, { consumer: 'c' })), 100);
+});
+
+test('running readers get every record that follows restored volumes', options, async (t) => {
+  const [volume, copy] = ['broker-1', 'copy'].map((name) => join(cluster.directory, name));
+  const topic = await create(2);
+  await cluster.kill(1);
+  cpSync(volume, copy, { recursive: true });
+  await cluster.heal();
+
+  await client.producer(topic).publishMany([{ value: 2 }, { value: 3 }, { value: 4 }]);
+  const readers = new Map();
+  for (const kind of ['consumer', 'stream']) {
+    for (const source of [topic, `${topic}*`]) {
+      for (const who of ['group', 'consumer']) {
+        const name = `${kind}-${who}-${source.length}`;
+        const reader = client[kind](source, { [who]: name, start: 'earliest' });
+        t.after(() => reader.close());
+        const records = reader[Symbol.asyncIterator]();
+        while ((await records.next()).value.value < 4);
+        readers.set(name, records);
+      }
+    }
+  }
+
+  await cluster.kill(1);
+  rmSync(volume, { recursive: true });
+  renameSync(copy, volume);
+  await cluster.heal();
+  await new Client(cluster.urls).producer(topic).publishMany(Array.from({ length: 6 }, (_, n) => ({ value: 100 + n })));
+
+  for (const [name, records] of readers) {
+    let value = 0;
+    while (value < 2) value = (await records.next()).value.value;
+    assert.equal(value, 100, name);
+  }
 });

@@ -1,9 +1,13 @@
 """Readers learn what they missed, and commit only to the topic that they read. Needs brokers of this version."""
 
+import shutil
 from collections.abc import Mapping
+from contextlib import ExitStack, closing
+from itertools import islice
 from typing import Any
 
 import pytest
+from cluster import Cluster
 from pubsub_client import Client, TopicNotFound
 
 
@@ -80,3 +84,33 @@ def test_a_stream_does_not_commit_to_a_recreated_topic(client: Client, topic: st
         stream.commit()
     with client.consumer(topic, consumer="c") as successor:
         assert next(iter(successor)).value == 100
+
+
+def test_running_readers_get_every_record_that_follows_restored_volumes() -> None:
+    with closing(Cluster(brokers=1)) as cluster, Client(cluster.urls) as client, ExitStack() as stack:
+        volume, copy = cluster.directory / "broker-1", cluster.directory / "copy"
+        client.admin.create_topic("t", partitions=1, rf=1)
+        client.producer("t").publish_many(["kept"] * 2)
+        cluster.kill(1)
+        shutil.copytree(volume, copy)
+        cluster.heal()
+
+        client.producer("t").publish_many(["lost"] * 3)
+        readers = {
+            (kind, topic, who): iter(stack.enter_context(getattr(client, kind)(topic, start="earliest", **{who: kind + str(len(topic))})))
+            for kind in ("consumer", "stream")
+            for topic in ("t", "t*")
+            for who in ("group", "consumer")
+        }
+        for records in readers.values():
+            assert [record.value for record in islice(records, 5)][-1] == "lost"
+
+        cluster.kill(1)
+        shutil.rmtree(volume)
+        copy.rename(volume)
+        cluster.heal()
+        with Client(cluster.urls) as other:
+            other.producer("t").publish_many(range(6))
+
+        for name, records in readers.items():
+            assert next(record.value for record in records if record.value != "kept") == 0, name

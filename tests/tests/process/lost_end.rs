@@ -251,6 +251,28 @@ async fn running_consumers_go_back_to_the_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_stream_without_a_group_resumes_at_the_first_new_record() {
+    let _alone = alone().await;
+    let site = Site::start().await;
+    let url = site.topic.url(VIA, "stream?from=earliest");
+    let mut stream = EventStream::open(&url, "").await.unwrap();
+    let mut id = String::new();
+    for _ in KEPT.chain(LOST) {
+        id = stream.next_of("record", DEADLINE).await.unwrap().id;
+    }
+
+    site.lose_end().await;
+
+    let resumed = EventStream::open(&url, &id).await.unwrap();
+    for mut stream in [stream, resumed] {
+        for number in NEW {
+            let event = stream.next_of("record", DEADLINE).await.unwrap();
+            assert_eq!(event.data["value"], number);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_event_id_from_before_the_loss_confirms_no_new_record() {
     let _alone = alone().await;
     let site = Site::start().await;

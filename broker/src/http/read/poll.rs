@@ -1,5 +1,6 @@
 //! `GET /poll`: returns a consumer's unread records as soon as there are any.
 
+use crate::clock::trusted_ms;
 use crate::http::read::json::write_value;
 use crate::http::read::page::{RecordArray, write_gaps};
 use crate::http::read::selected;
@@ -16,14 +17,14 @@ use crate::service::read::poll::{Poll, PollOptions, Source};
 use crate::service::read::reader::{Identity, instance, reader};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use http::HeaderValue;
+use http::{HeaderMap, HeaderValue};
 use pubsub_core::filter::Filter;
 use pubsub_core::group::Reader;
 use pubsub_core::ids::{BrokerId, ConsumerId, GroupId, TopicId};
 use pubsub_core::limits::{POLL_TIMEOUT_MS_MAX, POLL_WAIT_MS_MAX};
 use pubsub_core::quota::Rate;
 use pubsub_core::wire::client::{
-    HIGH_WATERMARK_HEADER, LEADER_EPOCH_HEADER, LOG_END_HEADER, Polled, Position,
+    HIGH_WATERMARK_HEADER, LEADER_EPOCH_HEADER, LOG_END_HEADER, Polled, Position, READ_MS_HEADER,
 };
 use pubsub_core::wire::error::Problem;
 use pubsub_core::wire::formats::Formats;
@@ -97,7 +98,8 @@ pub(crate) async fn poll(State(app): State<App>, call: Call) -> ServiceResult<Re
     let mut wanted = wanted(&call)?;
     let requested = call.formats(&app).await?;
     let Source::Topic(OneTopic { name, .. }) = &wanted.source else {
-        return Box::pin(selected::poll(&app, &call.cx, &wanted, requested)).await;
+        let response = Box::pin(selected::poll(&app, &call.cx, &wanted, requested)).await;
+        return response.map(with_time);
     };
     let mut cx = call.cx;
     if wanted.who.reader == Reader::Anonymous {
@@ -120,7 +122,28 @@ pub(crate) async fn poll(State(app): State<App>, call: Call) -> ServiceResult<Re
     if wanted.filter.is_empty() {
         app.quotas.charge(&cx, name, Rate::Read, delivered);
     }
-    Ok(response)
+    Ok(with_time(response))
+}
+
+fn with_time(mut response: Response) -> Response {
+    let now = HeaderValue::from(trusted_ms());
+    response.headers_mut().insert(READ_MS_HEADER, now);
+    response
+}
+
+/// Parses the header in which a consumer returns the time of its polls.
+pub(crate) fn read_ms<T>(
+    headers: &HeaderMap,
+    parse: impl FnOnce(&str) -> Option<T>,
+) -> ServiceResult<Option<T>> {
+    let Some(value) = headers.get(READ_MS_HEADER) else {
+        return Ok(None);
+    };
+    let parsed = value.to_str().ok().and_then(parse);
+    parsed.map(Some).ok_or_else(|| {
+        let msg = "use the time that a poll has returned, or in a poll partition:time pairs";
+        ServiceError::field("value_error", &["header", READ_MS_HEADER], msg)
+    })
 }
 
 fn wanted(call: &Call) -> ServiceResult<PollOptions> {
@@ -174,6 +197,7 @@ fn wanted(call: &Call) -> ServiceResult<PollOptions> {
                 name: topic,
                 partition,
                 from,
+                read_ms: read_ms(&call.headers, From::parse)?.unwrap_or_default(),
             };
             (Source::Topic(one), None)
         }

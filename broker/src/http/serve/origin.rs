@@ -22,7 +22,7 @@ use http::{HeaderMap, HeaderValue, Method, Uri, header};
 use pubsub_core::control::image::Image;
 use pubsub_core::wire::client::{
     BROKER_HEADER, CLUSTER_ID_HEADER, HIGH_WATERMARK_HEADER, LEADER_EPOCH_HEADER, LOG_END_HEADER,
-    METADATA_HEADER, REQUEST_ID_HEADER,
+    METADATA_HEADER, READ_MS_HEADER, REQUEST_ID_HEADER,
 };
 use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::selected::NEXT_OFFSET_HEADER;
@@ -31,13 +31,14 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 /// The response headers that pages of the listed origins may read.
-pub(crate) const EXPOSED_HEADERS: [&str; 9] = [
+pub(crate) const EXPOSED_HEADERS: [&str; 10] = [
     "retry-after",
     BROKER_HEADER,
     CLUSTER_ID_HEADER,
     LEADER_EPOCH_HEADER,
     HIGH_WATERMARK_HEADER,
     LOG_END_HEADER,
+    READ_MS_HEADER,
     NEXT_OFFSET_HEADER,
     METADATA_HEADER,
     REQUEST_ID_HEADER,

@@ -1,17 +1,20 @@
 //! Finds out whether a reader has passed offsets that other records now have (F3). That happens
 //! after an unclean election, and after a restore of all volumes.
 
+use crate::clock::trusted_ms;
 use crate::cluster::losses::Losses;
 use crate::service::Service;
 use crate::service::context::SYSTEM;
 use crate::service::error::ServiceResult;
 use crate::service::read::fetch::{Cursor, Reading, nobody};
+use crate::service::read::offsets::find_offset;
 use crate::service::read::page::Page;
 use crate::service::read::reader::IN_FLIGHT_MAX;
 use crate::service::router::concurrency::concurrently;
 use crate::service::topics::Topic;
 use pubsub_core::group::stream::EventId;
 use pubsub_core::ids::{Offset, TopicId, TopicPartition};
+use pubsub_core::peer::Start;
 use pubsub_core::position::{Position, Resume};
 use pubsub_core::record::Batch;
 use pubsub_core::wire::gap::{Gap, GapReason};
@@ -28,6 +31,8 @@ const VERIFY_PAUSE: Duration = Duration::from_secs(1);
 pub(super) struct KnownLosses {
     known: Arc<Losses>,
     current: watch::Receiver<Arc<Losses>>,
+    /// When [`Self::take_new`] last found nothing.
+    pub(super) quiet_ms: i64,
 }
 
 /// A reader's offsets from before a possible loss. Until they are verified, its ids and positions
@@ -36,19 +41,26 @@ pub(super) struct Doubt {
     /// The next offset and its time, in each partition that is left to verify.
     unverified: BTreeMap<TopicPartition, (Offset, i64)>,
     pub(super) verify_at: Instant,
+    /// Whether the reader has already been told of the loss.
+    pub(super) is_announced: bool,
 }
 
 /// A partition in which a reader may have passed records that are lost.
 pub(super) struct Overwritten {
     pub(super) at: TopicPartition,
-    pub(super) log_end: Offset,
+    /// The first offset that the reader has not read.
+    pub(super) resume: Offset,
 }
 
 impl KnownLosses {
     pub(super) fn new(service: &Service) -> Self {
         let mut current = service.broker.losses();
         let known = Arc::clone(&current.borrow_and_update());
-        Self { known, current }
+        Self {
+            known,
+            current,
+            quiet_ms: trusted_ms(),
+        }
     }
 
     /// Returns what must be verified before a stream resumes from `id`.
@@ -126,9 +138,22 @@ impl KnownLosses {
         (doubt, gaps)
     }
 
+    /// Returns what must be verified of a reader's next offsets, each with the time when it got there.
+    pub(super) fn doubt_offsets(
+        &self,
+        offsets: impl IntoIterator<Item = (TopicPartition, (Offset, i64))>,
+    ) -> Option<Box<Doubt>> {
+        let is_doubted = |(at, (next, read_ms)): &(TopicPartition, (Offset, i64))| {
+            *next > 0 && *read_ms <= self.known.last_with_source_ms(at.topic)
+        };
+        let unverified = BTreeMap::from_iter(offsets.into_iter().filter(is_doubted));
+        (!unverified.is_empty()).then(|| Doubt::new(unverified))
+    }
+
     /// Returns those of `topics` that have had an unclean election since the last call.
     pub(super) fn take_new(&mut self, topics: impl Iterator<Item = TopicId>) -> Vec<TopicId> {
         if !self.current.has_changed().unwrap_or(false) {
+            self.quiet_ms = trusted_ms();
             return Vec::new();
         }
 
@@ -145,7 +170,14 @@ impl Doubt {
         Box::new(Self {
             unverified,
             verify_at: Instant::now(),
+            is_announced: false,
         })
+    }
+
+    /// Takes over what an earlier doubt has left to verify.
+    pub(super) fn include(&mut self, earlier: Self) {
+        self.unverified.extend(earlier.unverified);
+        self.is_announced &= earlier.is_announced;
     }
 
     /// Returns whether the reader must not read a partition yet, because a gap may have to come
@@ -175,7 +207,7 @@ impl Doubt {
         for (at, (next, written_ms)) in std::mem::take(&mut self.unverified) {
             if let Some(topic) = topics.iter().find(|topic| topic.id == at.topic) {
                 offsets.push((at, next, written_ms));
-                inspections.push(inspect_log(
+                inspections.push(find_resume(
                     service,
                     topic,
                     (at.partition, next),
@@ -187,22 +219,55 @@ impl Doubt {
 
         let mut overwritten = Vec::new();
         for ((at, next, written_ms), found) in offsets.into_iter().zip(results) {
-            let (log_end, may_be_overwritten) = match found {
-                Ok(found) => found,
+            match found {
+                Ok(resume) => overwritten.extend(resume.map(|resume| Overwritten { at, resume })),
                 Err(error) if error.is_transient() => {
                     self.unverified.insert(at, (next, written_ms));
-                    continue;
                 }
                 // Waiting would hide the error, or the records after a corrupt batch, for good.
-                Err(_) => (next, true),
-            };
-            if log_end < next || may_be_overwritten {
-                overwritten.push(Overwritten { at, log_end });
+                Err(_) => overwritten.push(Overwritten { at, resume: next }),
             }
         }
         self.verify_at = Instant::now() + VERIFY_PAUSE;
         overwritten
     }
+}
+
+/// Lowers the offset after a reader's finished records, so that it passes none that were appended
+/// after `read_ms`.
+///
+/// # Errors
+/// 503 if that needs a partition which is unavailable.
+pub(in crate::service) async fn within_read(
+    service: &Service,
+    topic: &Topic,
+    at: TopicPartition,
+    (next, read_ms): (Offset, i64),
+) -> ServiceResult<Offset> {
+    let Some(mut doubt) = KnownLosses::new(service).doubt_offsets([(at, (next, read_ms))]) else {
+        return Ok(next);
+    };
+    let overwritten = doubt.verify(service, std::slice::from_ref(topic)).await;
+    if doubt.holds_back(at) {
+        return Err(nobody(at.partition));
+    }
+    Ok(overwritten.first().map_or(next, |it| it.resume))
+}
+
+/// Returns where a reader continues, if the offsets before `next` may have other records by now.
+async fn find_resume(
+    service: &Service,
+    topic: &Topic,
+    (partition, next): (u32, Offset),
+    written_ms: i64,
+) -> ServiceResult<Option<Offset>> {
+    let (log_end, is_newer) = inspect_log(service, topic, (partition, next), written_ms).await?;
+    if next <= log_end && !is_newer {
+        return Ok(None);
+    }
+    let start = Start::Timestamp(written_ms.saturating_add(1));
+    let first_new = find_offset(service, topic, partition, start).await?;
+    Ok(Some(first_new.min(log_end).min(next)))
 }
 
 /// Returns the end of a log, and whether the offsets before `next` may have been written after

@@ -104,7 +104,8 @@ impl<'a> Poll<'a> {
             position: wanted.position.clone(),
             gaps: BTreeSet::new(),
             losses: KnownLosses::new(service),
-            is_position_unchecked: wanted.position.is_some(),
+            is_position_unchecked: wanted.position.is_some()
+                || matches!(wanted.source, Source::Topic(_)),
             doubt: None,
         }
     }
@@ -119,6 +120,9 @@ impl<'a> Poll<'a> {
         loop {
             if let Err(error) = self.assign().await {
                 return self.without_assignment(error);
+            }
+            if self.verify_offsets().await {
+                return Ok(Filled::default());
             }
 
             let until = self.wait_end();

@@ -15,7 +15,7 @@ import httpx
 
 from . import checks
 from .errors import UNNAMED, GroupBusy, MemberFenced, Refused, TakenOver
-from .gaps import report_gap
+from .gaps import READ_MS, is_rewound, report_gap
 from .member import Member, has_position, log_start
 from .options import ConsumerSettings, start_for_brokers
 from .places import Places
@@ -164,7 +164,8 @@ class ConsumerCore:
         body = self._named({"partition": partition, "offset": offset})
         if topic_id := topic_id or self._read_topic_id:
             body["topic_id"] = topic_id
-        yield from self.transport.as_member("/commit", body)
+        read_ms = self._places[partition].read_ms if partition in self._places else None
+        yield from self.transport.as_member("/commit", body, read_ms=read_ms)
         self._places.committed(partition, offset)
 
     def seek(self, partition: int, offset: int) -> None:
@@ -261,7 +262,9 @@ class ConsumerCore:
             **self.settings.filter,
             **self._member.fields(self._session.epoch),
         }
-        request = Request("GET", "/poll", query, patience=wait + _ANSWER_SLACK, feature=FILTERS if self.settings.filter else None)
+        times = ",".join(f"{partition}:{ms}" for partition in self.assigned if (ms := self._places[partition].read_ms))
+        feature = FILTERS if self.settings.filter else None
+        request = Request("GET", "/poll", query, headers={READ_MS: times} if times else {}, patience=wait + _ANSWER_SLACK, feature=feature)
         return self.transport.formatted(request)
 
     def _take(self, reply: Reply) -> bool:
@@ -273,7 +276,10 @@ class ConsumerCore:
             return True
         self._read_topic_id = body.get("topic_id")
 
+        positions = {int(position["partition"]): position for position in body.get("partitions") or []}
         for gap in body.get("gaps", ()):
+            if is_rewound(gap) and gap.get("partition") in positions:
+                self._places.rewind(gap["partition"], int(positions[gap["partition"]]["next_offset"]))
             report_gap(gap, self.topic, self.settings.group, self.settings.on_gap)
         for wire in body["records"]:
             record = Record.of(self.topic, wire, self._read_topic_id)
@@ -282,10 +288,11 @@ class ConsumerCore:
             else:
                 # It was just assigned, and is read once its start is known.
                 self._session.outdated = True
-        for position in body.get("partitions") or []:
+        for partition in positions.keys() & self.assigned:
             # Compaction and retention leave offsets without records behind; the broker says where the next ones are.
-            if int(position["partition"]) in self.assigned:
-                self._places.skip_to(int(position["partition"]), int(position["next_offset"]))
+            self._places.skip_to(partition, int(positions[partition]["next_offset"]))
+            if positions[partition].get("lag") is not None:
+                self._places[partition].read_ms = reply.answer.headers.get(READ_MS)
         return bool(body["records"])
 
     def _refused(self, error: Refused) -> Steps[None]:

@@ -9,6 +9,8 @@ from typing import Any
 from . import cooldown
 
 OnGap = Callable[[Mapping[str, Any]], object]
+#: Has the time of a poll. Sent back with the offsets that it led to, it lets brokers tell if a log has lost records since.
+READ_MS = "x-pubsub-read-ms"
 _LOG = logging.getLogger("pubsub_client")
 
 

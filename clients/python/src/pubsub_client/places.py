@@ -29,6 +29,8 @@ class Place:
     #: The last record that was handed out, and the last one that the caller is done with.
     handed: int = -1
     finished: int = -1
+    #: The time of the poll that led here.
+    read_ms: Optional[str] = None
 
 
 class Places:
@@ -71,9 +73,10 @@ class Places:
         """Move back to where partitions have lost records since the last call, because other records now have their offsets."""
         for truncation in [each for each in truncations if each["version"] > self._truncation_version]:
             self._truncation_version = max(self._truncation_version, truncation["version"])
-            self._rewind(truncation["partition"], truncation["offset"])
+            self.rewind(truncation["partition"], truncation["offset"])
 
-    def _rewind(self, partition: int, end: int) -> None:
+    def rewind(self, partition: int, end: int) -> None:
+        """Forget the records from an offset on."""
         place = self._places.get(partition)
         if place is None:
             return
@@ -90,6 +93,7 @@ class Places:
             self._sought[partition] = offset
             return
         place.next = place.start = offset
+        place.read_ms = None
         place.handed = place.finished = -1
 
     def sought(self, partition: int) -> Optional[int]:

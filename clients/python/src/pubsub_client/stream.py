@@ -81,6 +81,8 @@ class StreamCore:
         self._handed: dict[_Partition, int] = {}
         #: The same for records that the caller has finished, with automatic commits.
         self._finished: dict[_Partition, int] = {}
+        #: The timestamp of the last record that was handed out, by partition.
+        self._read_ms: dict[_Partition, str] = {}
         self._auto_commit = settings.commit == "auto" and self._member.name is not None
         self._committed_at = time.monotonic()
         #: Partitions that a commit was refused of: what is not committed there is read again.
@@ -157,8 +159,9 @@ class StreamCore:
             return None
         kind = message.event or "message"
         if kind == "error":
-            # A token that ended has a successor, perhaps: opening the stream again tells.
-            if judge(int(data.get("status", 500)), data) == "no" and data.get("code") != "UNAUTHENTICATED":
+            # A token or a membership that ended has a successor, perhaps: opening the stream again tells.
+            may_continue = data.get("code") in ("UNAUTHENTICATED", "MEMBER_FENCED") and not data.get("taken_over")
+            if judge(int(data.get("status", 500)), data) == "no" and not may_continue:
                 with self._member.acting():
                     raise Refused.of(self.broker, data)
             return None
@@ -184,6 +187,7 @@ class StreamCore:
             self.last_event_id += f"~{record.partition}:{record.offset}~{record.timestamp_ms}"
         if self._member.name is not None:
             self._handed[topic, record.partition] = record.offset
+            self._read_ms[topic, record.partition] = str(record.timestamp_ms)
         received(self.transport, self.settings.group, [record])
         return StreamEvent(kind, data, message.id, record)
 
@@ -197,6 +201,7 @@ class StreamCore:
         """Drop a topic's uncommitted offsets."""
         self._handed = {at: offset for at, offset in self._handed.items() if at[0] != topic}
         self._finished = {at: offset for at, offset in self._finished.items() if at[0] != topic}
+        self._read_ms = {at: ms for at, ms in self._read_ms.items() if at[0] != topic}
 
     def _rebalanced(self, topic: str, data: Mapping[str, Any]) -> None:
         """Forget what was handed out of partitions that went elsewhere: others go on there, and committing it would take them
@@ -277,7 +282,7 @@ class StreamCore:
         # The offsets of a deleted topic were deleted with it. The stream itself reports the deletion.
         with suppress(TopicNotFound):
             if topic in self._topic_ids:
-                yield from self.transport.as_member("/commit", {**body, "topic_id": self._topic_ids[topic]}, SELECTORS)
+                yield from self.transport.as_member("/commit", {**body, "topic_id": self._topic_ids[topic]}, SELECTORS, self._read_ms.get(at))
             elif not self._is_selector:
                 yield from self.transport.as_member("/commit", body)
         for uncommitted in (self._handed, self._finished):

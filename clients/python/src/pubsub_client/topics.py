@@ -23,7 +23,7 @@ from .errors import (
     TopicNotFound,
     Unavailable,
 )
-from .gaps import is_rewound, report_gap
+from .gaps import READ_MS, is_rewound, report_gap
 from .member import Member
 from .options import WAIT_MAX, ConsumerSettings, start_for_brokers
 from .records import Record, is_superseded, place_of
@@ -75,6 +75,9 @@ class TopicsCore:
         self._returned: list[Record] = []
         #: The last finished offset of each partition, until it is committed.
         self._finished: dict[_Partition, int] = {}
+        #: The time of the last poll, and of the one that brought the last returned record of each partition.
+        self._polled_ms: str | None = None
+        self._read_ms: dict[_Partition, str | None] = {}
         self._committed_at = time.monotonic()
 
     def assignment(self) -> dict[str, list[int]]:
@@ -115,6 +118,7 @@ class TopicsCore:
         else:
             self._heartbeats.rest()
         self._returned = [self._waiting.popleft() for _ in range(min(count, len(self._waiting)))]
+        self._read_ms.update({(record.topic, record.partition): self._polled_ms for record in self._returned})
         return list(self._returned)
 
     def _finish(self) -> None:
@@ -141,6 +145,7 @@ class TopicsCore:
             wait_max = self._interval if self._settings.group is not None else WAIT_MAX
             wait = 0.0 if position is None else min(max(end - asked, 0.0), wait_max)
             reply = yield from self._request(wait)
+            self._polled_ms = reply.answer.headers.get(READ_MS)
             self._accept(reply.json())
             yield from self.transport.learn()
 
@@ -195,9 +200,20 @@ class TopicsCore:
         self._epoch = polled["member_epoch"] if self._settings.group is not None else None
         self._is_epoch_stale = False
 
-        # After a rewind, brokers also return the records that are finished but not committed.
+        self._read_ms = {at: ms for at, ms in self._read_ms.items() if at[0] in topics}
         records = (Record.of(wire["topic"], wire, topics[wire["topic"]]["topic_id"]) for wire in polled["records"])
-        self._waiting.extend(record for record in records if record.offset > self._finished.get((record.topic, record.partition), -1))
+        self._waiting.extend(filter(self._is_new, records))
+
+    def _is_new(self, record: Record) -> bool:
+        """After a rewind, brokers also return the records that are finished but not committed."""
+        at = (record.topic, record.partition)
+        if record.offset > self._finished.get(at, -1):
+            return True
+        if (read_ms := self._read_ms.get(at)) and record.timestamp_ms > int(read_ms):
+            # The log has lost the finished record, and another one has its offset.
+            del self._finished[at]
+            return True
+        return False
 
     def _is_due(self, at: _Partition, offset: int, topic: Mapping[str, Any] | None) -> bool:
         """Return whether a finished offset is still to be committed, given its topic's entry in a new response."""
@@ -279,7 +295,8 @@ class TopicsCore:
         body = {"topic": name, "topic_id": topic["topic_id"], "partition": partition, "offset": offset}
         # The offsets of a deleted topic were deleted with it.
         with suppress(TopicNotFound):
-            yield from self.transport.as_member("/commit", {**body, **self._member.fields(topic["member_epoch"])}, SELECTORS)
+            body |= self._member.fields(topic["member_epoch"])
+            yield from self.transport.as_member("/commit", body, SELECTORS, self._read_ms.get(at))
 
     def close(self) -> Steps[None]:
         """Leave the group. The records that were returned last are unfinished, and are returned again if the consumer continues."""

@@ -33,6 +33,7 @@ from .errors import (
     detail_text,
 )
 from .formats import KeyFormat, ValueFormat, format_fields
+from .gaps import READ_MS
 from .identity import CLUSTER_HEADER
 from .json_form import from_json, to_json, with_value_texts
 from .retry import Backoff, RetryPolicy
@@ -311,11 +312,12 @@ class Transport:
         reply = yield from self.send(request)
         return reply.json()
 
-    def as_member(self, path: str, body: Mapping[str, Any], feature: Optional[str] = None) -> Steps[Any]:
+    def as_member(self, path: str, body: Mapping[str, Any], feature: Optional[str] = None, read_ms: Optional[str] = None) -> Steps[Any]:
         """Send what a member of a group asks for. One that is none any more is told so even if an earlier try may have been
         carried out: it learns what became of that when it joins again."""
+        headers = {READ_MS: read_ms} if read_ms else {}
         try:
-            return (yield from self.json(Request("POST", path, body=body, feature=feature)))
+            return (yield from self.json(Request("POST", path, body=body, headers=headers, feature=feature)))
         except OutcomeUnknown as error:
             if isinstance(error.__cause__, (MemberFenced, GroupBusy)):
                 raise error.__cause__ from None

@@ -2,8 +2,11 @@
 
 use super::gaps::restart_with;
 use super::*;
+use pubsub_client::Client;
+use pubsub_client::consumer::ConsumerConfig;
+use pubsub_core::wire::client::READ_MS_HEADER;
 use pubsub_tests::cluster::process::binary;
-use pubsub_tests::http::items;
+use pubsub_tests::http::{Content, items};
 use std::sync::Arc;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -134,6 +137,56 @@ async fn every_reader_with_a_position_notices_restored_volumes() {
     let gaps = json!([{"topic": name, "reason": "truncated"}]);
     assert_eq!(polled["gaps"], gaps);
     assert_eq!(resume(&polled["position"]).await["gaps"], Value::Null);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn offsets_from_before_restored_volumes_pass_no_new_record() {
+    let it = Fixture::new(1).await;
+    let name = &it.topic.name;
+    it.publish(vec![json!({"value": "kept"}); 2]).await;
+    restart_with(&it.cluster, Cluster::copy_volume).await;
+    it.publish(vec![json!({"value": "lost"}); 3]).await;
+
+    let polled = it.topic.poll(1, "from_offset=0").await.unwrap();
+    let read_ms = polled.header(READ_MS_HEADER);
+    let client = Client::new(&[it.cluster.url(1)]).unwrap();
+    let config = ConsumerConfig {
+        group: None,
+        ..ConsumerConfig::group(name, "g", "running")
+    };
+    let mut consumer = client.consumer(config).await.unwrap();
+    assert_eq!(consumer.poll().await.unwrap().records.len(), 5);
+
+    restart_with(&it.cluster, Cluster::roll_volume_back).await;
+    it.publish(vec![json!({"value": "new"}); 6]).await;
+
+    let send = async |method: &str, path: &str, content: Content| {
+        let url = format!("{}{path}", it.cluster.url(1));
+        let content = content.with(READ_MS_HEADER, &read_ms);
+        let answer = it.http.send(method, &url, content).await;
+        answer.unwrap().expect(200)
+    };
+    let poll = format!("/poll?topic={name}&from_offset=5&timeout_ms=0");
+    let polled = send("GET", &poll, Content::default()).await;
+    let gaps = json!([{"topic": name, "partition": 0, "reason": "truncated"}]);
+    assert_eq!(
+        (&polled["gaps"], &polled["next_offset"]),
+        (&gaps, &json!(2))
+    );
+
+    let commit = json!({"topic": name, "group_id": name, "offset": 4});
+    let committed = send("POST", "/commit", Content::json(commit.to_string())).await;
+    assert_eq!(committed["committed"], 1);
+
+    let reads = async {
+        loop {
+            if let Some(first) = consumer.poll().await.unwrap().records.first() {
+                return first.offset;
+            }
+        }
+    };
+    let first = tokio::time::timeout(scaled(TIMEOUT), reads).await.unwrap();
+    assert!(first <= 2, "{first}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

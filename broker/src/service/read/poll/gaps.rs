@@ -1,10 +1,10 @@
 //! Finds out whether a poll's reader may have missed records (F3).
 
-use super::Poll;
+use super::{Poll, Source};
 use crate::clock::trusted_ms;
 use crate::service::groups::behind;
-use crate::service::read::fetch::nobody;
 use crate::service::read::fetch::rotation::Filled;
+use crate::service::read::fetch::{Cursor, nobody};
 use crate::service::read::overwritten::Overwritten;
 use crate::service::read::stream::gaps::may_lack_tombstones;
 use pubsub_core::compaction::expiry::Expiry;
@@ -43,7 +43,10 @@ impl Poll<'_> {
         let service = self.session.service;
         for (cursor, page) in &filled.pages {
             let begun_ms = self.assignment.begun_ms.get(&cursor.at).copied();
-            let polled_ms = || self.wanted.position.as_ref()?.written_ms(cursor.at);
+            let polled_ms = || match &self.wanted.source {
+                Source::Topic(one) => one.read_ms(cursor.at.partition),
+                Source::Selector(..) => self.wanted.position.as_ref()?.written_ms(cursor.at),
+            };
             let continues = cursor.from >= behind(cursor.committed).max(1);
             let passes_removed = || cursor.from + (page.records().count() as u64) < page.end();
 
@@ -72,9 +75,40 @@ impl Poll<'_> {
         };
 
         let overwritten = doubt.verify(self.session.service, &self.topics).await;
-        for Overwritten { at, log_end } in overwritten {
-            self.note_truncated(position, at, log_end);
+        for Overwritten { at, resume } in overwritten {
+            self.note_truncated(position, at, resume);
         }
+    }
+
+    /// The same for the start offsets of a reader of one topic. Returns whether it must go back, to
+    /// the cursors of the partitions that have a gap. It then gets no records, and so knows where.
+    pub(super) async fn verify_offsets(&mut self) -> bool {
+        let Source::Topic(one) = &self.wanted.source else {
+            return false;
+        };
+        if std::mem::take(&mut self.is_position_unchecked) {
+            let timed = |it: &Cursor| Some((it.at, (it.from, one.read_ms(it.at.partition)?)));
+            let offsets = self.assignment.cursors.iter().filter_map(timed);
+            self.doubt = self.losses.doubt_offsets(offsets);
+        }
+        let Some(doubt) = &mut self.doubt else {
+            return false;
+        };
+
+        let mut goes_back = false;
+        let overwritten = Box::pin(doubt.verify(self.session.service, &self.topics)).await;
+        for Overwritten { at, resume } in overwritten {
+            let mut cursors = self.assignment.cursors.iter_mut();
+            if let Some(cursor) = cursors.find(|it| it.at == at && it.from > resume) {
+                cursor.from = resume;
+                let mut gap = self.topics[0].gap(GapReason::Truncated);
+                gap.partition = Some(at.partition);
+                self.gaps.insert(gap);
+                goes_back = true;
+            }
+        }
+        self.hold_back_unverified();
+        goes_back
     }
 
     /// Reads nothing from the partitions that could not be verified.
@@ -89,13 +123,14 @@ impl Poll<'_> {
         }
     }
 
-    /// Notes the unclean elections during the poll of a selector. Returns whether there was one.
+    /// Notes the unclean elections during the poll. Returns whether there was one.
     pub(super) fn note_new_losses(&mut self) -> bool {
+        let lost = self.losses.take_new(self.topics.iter().map(|it| it.id));
+        self.is_position_unchecked |= !lost.is_empty();
         let Some(mut position) = self.position.take() else {
-            return false;
+            return !lost.is_empty();
         };
 
-        let lost = self.losses.take_new(self.topics.iter().map(|it| it.id));
         let topics = self.topics.iter().filter(|it| lost.contains(&it.id));
         for (topic, count) in Vec::from_iter(topics.map(|it| (it.id, it.partitions()))) {
             for partition in 0..count {
@@ -107,15 +142,15 @@ impl Poll<'_> {
         !lost.is_empty()
     }
 
-    /// Notes a gap. A reader with stored offsets continues at those, and any other within the log.
-    fn note_truncated(&mut self, position: &mut Position, at: TopicPartition, log_end: Offset) {
+    /// Notes a gap. A reader with stored offsets continues at those, and any other at `resume`.
+    fn note_truncated(&mut self, position: &mut Position, at: TopicPartition, resume: Offset) {
         if let Some(topic) = self.topics.iter().find(|topic| topic.id == at.topic) {
             self.gaps.insert(topic.gap(GapReason::Truncated));
         }
 
         if let Resume::At(next) = position.start(at.topic, at.partition) {
             let next = match self.wanted.who.reader {
-                Reader::Anonymous => next.min(log_end),
+                Reader::Anonymous => next.min(resume),
                 Reader::Group(_) | Reader::Consumer(_) => 0,
             };
             position.set(at.topic, at.partition, Some(next));

@@ -63,9 +63,17 @@ pub(crate) struct OneTopic {
     pub(crate) name: String,
     pub(crate) partition: Option<u32>,
     pub(crate) from: From,
+    /// When the reader got to the offsets of `from`, in milliseconds since 1970.
+    pub(crate) read_ms: From,
 }
 
 impl OneTopic {
+    /// Returns when the reader got to its start offset in a partition, if it has said both.
+    pub(super) fn read_ms(&self, partition: u32) -> Option<i64> {
+        self.from.of(partition)?;
+        self.read_ms.of(partition)?.try_into().ok()
+    }
+
     /// Looks up the topic, and checks the other parameters against it.
     pub(super) async fn find(&self, session: ReaderSession<'_>) -> ServiceResult<Topic> {
         let ReaderSession { service, cx, who } = session;

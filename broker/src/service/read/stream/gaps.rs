@@ -17,7 +17,7 @@ use futures::future::join_all;
 use pubsub_core::compaction::expiry::Expiry;
 use pubsub_core::feature::Feature;
 use pubsub_core::group::stream::Commits;
-use pubsub_core::ids::BrokerId;
+use pubsub_core::ids::{BrokerId, TopicPartition};
 use pubsub_core::peer::Start;
 use pubsub_core::peer::request::LacksTombstones;
 use pubsub_core::record::Batch;
@@ -38,45 +38,67 @@ impl Follower {
         };
         let topics = Vec::from_iter(self.lanes.iter().map(|lane| lane.topic.clone()));
         let overwritten = Box::pin(doubt.verify(&self.service, &topics)).await;
+        let is_announced = doubt.is_announced;
         self.lanes.ids.doubted_ms = doubt.written_ms();
         if self.lanes.ids.doubted_ms.is_none() {
             self.doubt = None;
         }
 
-        for Overwritten { at, log_end } in overwritten {
+        for Overwritten { at, resume } in overwritten {
             let Some(lane) = self.lanes.index_of(at.topic) else {
                 continue;
             };
-            self.lanes.note_gap(lane, GapReason::Truncated);
+            if !is_announced {
+                self.lanes.note_gap(lane, GapReason::Truncated);
+            }
             if self.wanted.commits != Commits::Never {
                 self.return_to_commit(lane, at.partition);
-            } else if self.lanes[lane].stream.next_offset(at.partition) > Some(log_end) {
-                self.lanes[lane].stream.truncated_to(at.partition, log_end);
+            } else if self.lanes[lane].stream.next_offset(at.partition) > Some(resume) {
+                self.lanes[lane].stream.truncated_to(at.partition, resume);
             }
         }
     }
 
     /// Notes a gap in each topic that has had an unclean election since the last call. Returns the
-    /// event to send, which is `event` unless that has records from a position that was given up.
+    /// event to send, which is `event` unless that has records from a position that is now in doubt.
     pub(super) fn announce_losses(&mut self, event: Event) -> Event {
         let topics = self.lanes.iter().map(|lane| lane.topic.id);
-        let mut is_repositioned = false;
+        let mut has_losses = false;
         for topic in self.losses.take_new(topics) {
             let Some(lane) = self.lanes.index_of(topic) else {
                 continue;
             };
+            has_losses = true;
             self.lanes.note_gap(lane, GapReason::Truncated);
-            if self.wanted.commits != Commits::Never {
+            if self.wanted.commits == Commits::Never {
+                self.doubt_positions(lane);
+            } else {
                 for partition in 0..self.lanes[lane].topic.partitions() {
                     self.return_to_commit(lane, partition);
                 }
-                is_repositioned = true;
             }
         }
 
         match event {
-            Event::Records(_) | Event::Shared { .. } if is_repositioned => Event::Nothing,
+            Event::Records(_) | Event::Shared { .. } if has_losses => Event::Nothing,
             event => event,
+        }
+    }
+
+    /// Has a lane's positions verified before they are used again.
+    fn doubt_positions(&mut self, lane: usize) {
+        self.abandon_tails();
+        let (topic, quiet_ms) = (self.lanes[lane].topic.id, self.losses.quiet_ms);
+        let timed = |(partition, next)| (TopicPartition { topic, partition }, (next, quiet_ms));
+        let offsets = self.lanes[lane].positions().into_iter().map(timed);
+
+        if let Some(mut doubt) = self.losses.doubt_offsets(offsets) {
+            doubt.is_announced = true;
+            if let Some(earlier) = self.doubt.take() {
+                doubt.include(*earlier);
+            }
+            self.lanes.ids.doubted_ms = doubt.written_ms();
+            self.doubt = Some(doubt);
         }
     }
 
