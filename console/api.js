@@ -1,5 +1,6 @@
 // Requests, with failover to other brokers.
 
+import { toFailure } from './failure.js';
 import { own, signIn } from './session.js';
 
 let known = [own];
@@ -9,9 +10,8 @@ let last = own;
 const LOOK_MS = 4_000;
 /** The same for changes, searches and long lists. */
 export const SLOW_MS = 15_000;
-
-/** Status 0: no broker answered. @param {string} message */
-const problem = (message, status = 0) => Object.assign(new Error(message), { status });
+/** A broker sends an event at least every 5 s, so a longer silence is a dead connection. */
+const STREAM_SILENCE_MS = 20_000;
 
 /** Takes the addresses of all brokers. @param {string[]} bases */
 export function learn(bases) {
@@ -34,15 +34,11 @@ async function send(path, request, within, base = last) {
 }
 
 /** Reads why a request was refused. @param {Response} answer */
-async function refusal(answer) {
-  const { detail } = await answer.json().catch(() => ({}));
-  const faults = Array.isArray(detail) && detail.map(({ loc, msg }) => `${loc.slice(1).join('.')}: ${msg}`).join('; ');
-  return problem(faults || (detail?.message ?? detail ?? `The broker returned ${answer.status}.`), answer.status);
-}
+const refusal = async (answer) => toFailure({ ...(await answer.json().catch(() => ({}))), status: answer.status });
 
 /** @type {Look} */
 export async function look(path, signal, headers = { accept: 'application/json' }, within = LOOK_MS) {
-  let refused = problem('No broker is reachable.');
+  let refused = toFailure({ detail: 'No broker responded.', status: 0 });
   for (const base of [last, ...known.filter((other) => other !== last)]) {
     const answer = await send(path, { headers, signal }, within, base);
     signal?.throwIfAborted();
@@ -73,7 +69,7 @@ export async function change(method, path, body) {
   await look('livez');
   const json = typeof body === 'object' ? JSON.stringify(body) : body;
   const answer = await send(path, { method, headers: { 'content-type': 'application/json' }, body: json }, SLOW_MS);
-  if (!answer) throw problem('Connection lost. The change may have been applied: check before you retry.');
+  if (!answer) throw new Error('Connection lost. The change may have been applied: check before you retry.');
   if (answer.status === 401) signIn();
   if (!answer.ok) throw await refusal(answer);
   return answer.json();
@@ -82,25 +78,39 @@ export async function change(method, path, body) {
 /** @type {Every} */
 export async function every(ms, signal, work) {
   while (!signal.aborted) {
-    // The head of the page says if nobody answers.
+    // Each view reports its own failures.
     if (!document.hidden) await work().catch(() => {});
     await new Promise((done) => setTimeout(done, ms));
   }
 }
 
 /** Reads events over `fetch`, which unlike EventSource can say where to go on at another broker. @type {Follow} */
-export async function* follow(path, kind, last, signal) {
-  const answer = await look(path, signal, { accept: 'text/event-stream', ...(last && { 'last-event-id': last }) });
+export async function* follow(path, last, signal) {
+  const silence = new AbortController();
+  const answer = await look(path, AbortSignal.any([signal, silence.signal]), { accept: 'text/event-stream', ...(last && { 'last-event-id': last }) }, SLOW_MS);
   const reader = /** @type {ReadableStream<Uint8Array>} */ (answer.body).getReader();
   const decoder = new TextDecoder();
   let rest = '';
   for (;;) {
-    const { value, done } = await reader.read();
-    if (done) return;
-    const events = (rest + decoder.decode(value, { stream: true })).split('\n\n');
+    const timer = setTimeout(() => silence.abort(), STREAM_SILENCE_MS);
+    const chunk = await reader.read().catch(() => undefined);
+    clearTimeout(timer);
+    signal.throwIfAborted();
+    if (!chunk) throw new Error('The connection was lost.');
+    if (chunk.done) return;
+
+    const events = (rest + decoder.decode(chunk.value, { stream: true })).split('\n\n');
     rest = events.pop() ?? '';
-    const wanted = events.filter((event) => event.startsWith(`event: ${kind}\n`));
-    // Lines of one value are lines of data.
-    yield wanted.map((event) => event.slice(event.indexOf('\ndata: ') + 7).replaceAll('\ndata: ', '\n'));
+    yield events.flatMap(parseEvent);
   }
+}
+
+/** @param {string} text @returns {StreamEvent | []} */
+function parseEvent(text) {
+  const dataAt = text.indexOf('\ndata: ');
+  if (dataAt < 0) return [];
+  const field = (/** @type {RegExp} */ pattern) => pattern.exec(text.slice(0, dataAt))?.[1] ?? '';
+  // Each line of a value is a line of data.
+  const data = text.slice(dataAt + '\ndata: '.length).replaceAll('\ndata: ', '\n');
+  return { kind: field(/^event: (.*)/m), id: field(/^id: (.*)/m), data };
 }

@@ -1,32 +1,55 @@
 // The page: which view is shown, and what its head says.
 
 import { access } from './access.js';
+import { route } from './address.js';
 import { isElsewhere } from './api.js';
 import { start, watch } from './cluster.js';
-import { empty, put, say } from './dom.js';
+import { closeDialogs } from './dialog.js';
+import { empty, ignoreRepeatedPresses, put, say, title } from './dom.js';
 import { clock, counted } from './format.js';
 import { group } from './group.js';
 import { groups } from './groups.js';
 import { overview } from './overview.js';
-import { resume } from './session.js';
+import { isSignedOut, resume, watchUser } from './session.js';
 import { tenants } from './tenants.js';
 import { topic } from './topic.js';
 import { topics } from './topics.js';
 
 /** By name: of all, and of one. @type {Record<string, [View, View?]>} */
 const VIEWS = { '': [overview], topics: [topics, topic], groups: [groups, group], tenants: [tenants], access: [access] };
-const [main, status, lost, home] = ['main', 'status', 'lost', 'home'].map((id) => /** @type {HTMLElement} */ (document.getElementById(id)));
+const [main, status, lost, outage, home] = ['main', 'status', 'lost', 'outage', 'home'].map((id) => /** @type {HTMLElement} */ (document.getElementById(id)));
 let leave = new AbortController();
 
 function show() {
   leave.abort();
   leave = new AbortController();
-  const [name, ...place] = location.hash.replace(/^#\/?/, '').split('/').map(decodeURIComponent);
+  closeDialogs();
+
+  const [name, ...place] = route();
   for (const link of document.querySelectorAll('nav a')) link.ariaCurrent = link.getAttribute('href') === `#/${name}` ? 'page' : null;
+  document.title = `${place[0] || name || 'overview'} · Pubsub`;
+
   const view = VIEWS[name]?.[place[0] ? 1 : 0];
-  document.title = `${place[0] ?? (name || 'overview')} · Pubsub`;
-  put(main, !view && empty('Page not found.'));
-  view?.(main, leave.signal, place);
+  if (isSignedOut()) put(main, title('Signed out'), empty('Sign in to see this page.'));
+  else if (view) view(main, leave.signal, place);
+  else put(main, title('Page not found'), empty('This address is not a page of the console.'));
+}
+
+/** @param {Seen} seen */
+function showHealth({ may, overview: seen, down, lacksController, silentSince }) {
+  if (may) home.hidden = !may.monitor;
+  lost.hidden = !silentSince;
+  say(lost, silentSince ? `No broker has responded since ${clock(silentSince)}. This page is out of date.` : '');
+  outage.hidden = !lacksController || Boolean(silentSince);
+  main.classList.toggle('unconfirmed', lacksController || Boolean(silentSince));
+
+  status.hidden = !seen;
+  if (!seen) return;
+  const all = seen.brokers.length;
+  const brokers = down.length ? `${all - down.length} of ${all} brokers` : counted(all, 'broker');
+  const health = { ok: down.length ? 'warn' : 'good', degraded: 'warn', down: 'bad' }[seen.health.status];
+  status.className = silentSince ? 'bad' : health;
+  say(status, silentSince ? 'Disconnected' : brokers + (isElsewhere() ? `, through broker ${seen.broker_id}` : ''));
 }
 
 addEventListener('hashchange', () => {
@@ -40,17 +63,10 @@ addEventListener('keydown', (event) => {
   document.getElementById('search')?.focus();
 });
 
-watch(new AbortController().signal, ({ may, overview: seen, silentSince }) => {
-  if (may) home.hidden = !may.monitor;
-  lost.hidden = !silentSince;
-  say(lost, silentSince ? `No broker has responded since ${clock(silentSince)}. This page is out of date.` : '');
-  if (!seen) return say(status, '');
-  const [all, down] = [seen.brokers.length, seen.health.brokers_down.length];
-  const via = isElsewhere() ? `, through broker ${seen.broker_id}` : '';
-  status.className = silentSince ? 'bad' : { ok: 'good', degraded: 'warn', down: 'bad' }[seen.health.status];
-  say(status, silentSince ? 'Disconnected' : (down ? `${all - down} of ${all} brokers` : counted(all, 'broker')) + via);
-});
+ignoreRepeatedPresses();
+watch(new AbortController().signal, showHealth);
 
 await resume();
+watchUser(show);
 show();
-start(() => location.hash.length < 3);
+start(() => !route()[0]);

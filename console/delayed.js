@@ -1,11 +1,13 @@
 // A topic's pending delayed records.
 
 import { change } from './api.js';
+import { confirmation } from './dialog.js';
 import { button } from './dom.js';
-import { confirmation } from './form.js';
+import { filterField } from './form.js';
 import { clock, counted } from './format.js';
+import { members } from './json.js';
 import { pager } from './pager.js';
-import { preview } from './record.js';
+import { keyOf, preview } from './record.js';
 
 /** @param {Topic} topic @param {AbortSignal} signal @param {Permitted} may */
 export function delayed({ name }, signal, may) {
@@ -23,18 +25,34 @@ export function delayed({ name }, signal, may) {
     return [{ text: clock(due), sort: due }, partition, ...preview('Delayed record', text, due), ...(may.publish ? [{ text: 'Cancel…', press }] : [])];
   }
 
+  /** Brokers cannot filter delayed records, so their keys are compared here. @returns {PagedQuery} */
+  function query() {
+    const typed = key.applied();
+    if (!typed) return { path, parameters: [], none: 'No delayed records are pending.' };
+    const accepts = (/** @type {string} */ text) => (keyOf(members(text)) ?? '').toLowerCase().includes(typed.toLowerCase());
+    return { path, parameters: [], accepts, none: `No delayed record matches the key “${typed}”.` };
+  }
+
+  function filter() {
+    // It would also cancel those that the filter hides.
+    everything.hidden = Boolean(key.applied());
+    list.restart();
+  }
+
+  const key = filterField('key', 'Key contains', filter);
+  const everything = button('Cancel all…', { class: 'bad', hidden: Boolean(key.applied()), onclick: () => cancel(path, `All pending records of ${name}`) });
   const list = pager(
     signal,
     {
       caption: 'Delayed records',
-      columns: ['Due', '#Partition', '*Key', '*Value', ...(may.publish ? ['Action'] : [])],
-      path: () => `${path}?`,
+      columns: ['Due', '#Partition', '~Key', '~Value', ...(may.publish ? ['Action'] : [])],
+      query,
       member: 'records',
       row,
-      none: 'No delayed records are pending.',
       total: (count) => `${counted(count, 'record')} pending`,
     },
-    may.manage && button('Cancel all…', { class: 'bad', onclick: () => cancel(path, `All pending records of ${name}`) }),
+    key.element,
+    may.manage && everything,
   );
   return list.element;
 }

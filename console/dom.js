@@ -27,8 +27,40 @@ export function say(node, text) {
   if (node.textContent !== text) node.textContent = text;
 }
 
-/** @type {(text: string, properties?: Properties) => HTMLButtonElement} */
-export const button = (text, properties) => h('button', { type: 'button', ...properties }, text);
+/** Makes a button. If `onclick` returns a promise, the button is busy until that settles. @type {(text: string, properties?: Properties) => HTMLButtonElement} */
+export function button(text, { onclick, ...properties } = {}) {
+  const made = h('button', { type: 'button', ...properties }, text);
+  if (onclick) made.addEventListener('click', () => whileBusy(made, onclick));
+  return made;
+}
+
+/** Runs a button's work, unless that is still running. `disabled` would take the focus away. @param {HTMLElement} control @param {() => unknown} work */
+export async function whileBusy(control, work) {
+  if (control.ariaDisabled) return;
+  control.ariaDisabled = 'true';
+  try {
+    await work();
+  } finally {
+    control.ariaDisabled = null;
+  }
+}
+
+/**
+ * Makes a double click, or a held Enter key, press a button once. A broker often responds between the two clicks, and the second
+ * would then repeat the action, undo it, or hit the button that has taken the place of the first.
+ */
+export function ignoreRepeatedPresses() {
+  /** @param {Event} event */
+  function ignore(event) {
+    event.preventDefault();
+    event.stopPropagation();
+  }
+  /** @type {(event: Event, selector: string) => Element | null} */
+  const hits = ({ target }, selector) => (target instanceof Element ? target.closest(selector) : null);
+
+  addEventListener('click', (event) => event.detail > 1 && hits(event, 'button:not(.repeatable)') && ignore(event), { capture: true });
+  addEventListener('keydown', (event) => event.repeat && event.key === 'Enter' && hits(event, 'button, input') && ignore(event), { capture: true });
+}
 
 /** Heads a view. @type {(text: string, action?: Child) => HTMLElement} */
 export const title = (text, action) => h('div.title', h('h1', { tabindex: -1 }, text), action);

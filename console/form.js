@@ -1,6 +1,7 @@
-// Forms: labelled fields, dialogs, and what came of them.
+// Forms: labelled fields, and the outcome of submitting them.
 
-import { button, h, put, say } from './dom.js';
+import { recall, remember } from './address.js';
+import { h, put, say, whileBusy } from './dom.js';
 
 /** @type {(label: string, field: HTMLElement, hint?: Child) => HTMLElement} */
 export const labelled = (label, field, hint) => h('label', h('span', label), field, h('small', hint));
@@ -8,14 +9,35 @@ export const labelled = (label, field, hint) => h('label', h('span', label), fie
 /** @param {string} name @param {Properties} [properties] */
 export const input = (name, properties) => h('input', { name, spellcheck: 'false', autocomplete: 'off', ...properties });
 
-/** Shows the result of some work, or its error. @type {(outcome: HTMLElement, work: () => Promise<string | void>) => Promise<void>} */
+/** @param {Element} parent */
+export const controlsOf = (parent) => /** @type {Control[]} */ ([...parent.querySelectorAll('[name]')]);
+
+/** @param {Control} control @returns {control is HTMLInputElement & { type: 'checkbox' }} */
+const isCheckbox = (control) => control.type === 'checkbox';
+
+/** Returns a field's value. That of a checkbox is `on` or empty. @param {Control} control */
+export function textOf(control) {
+  if (isCheckbox(control)) return control.checked ? 'on' : '';
+  return control.value;
+}
+
+/** Skips an unchanged value, to keep the selection. @param {Control} control @param {string} [text] */
+export function setValue(control, text = '') {
+  if (isCheckbox(control)) control.checked = Boolean(text);
+  else if (control.value !== text) control.value = text;
+}
+
+/** Shows the result of some work, or its error. @type {(outcome: HTMLElement, work: () => Outcome) => Promise<void>} */
 export async function report(outcome, work) {
   outcome.className = '';
   say(outcome, '');
   try {
     say(outcome, (await work()) ?? '');
   } catch (error) {
-    say(outcome, /** @type {Error} */ (error).message);
+    const { name, message } = /** @type {Error} */ (error);
+    // The user has moved on, which is no failure.
+    if (name === 'AbortError') return;
+    say(outcome, message);
     outcome.className = 'bad';
   }
 }
@@ -29,27 +51,52 @@ export function showWarnings(place, warnings = []) {
 export function form(press, work, ...fields) {
   const [outcome, send] = [h('output'), h('button.main', press)];
   const made = h('form', ...fields, h('div.row', send, outcome));
-  made.addEventListener('submit', async (event) => {
+  made.addEventListener('submit', (event) => {
     event.preventDefault();
     const given = new FormData(made);
-    send.disabled = true;
-    await report(outcome, () => work((name) => String(given.get(name) ?? '')));
-    send.disabled = false;
+    whileBusy(send, () => report(outcome, () => work((name) => String(given.get(name) ?? ''))));
   });
   return made;
 }
 
-/** Opens a dialog; Escape closes it too. @param {string} title @param {Child[]} content */
-export function dialog(title, ...content) {
-  const close = button('Close', { onclick: () => opened.close() });
-  const opened = h('dialog', { 'aria-label': title, onclose: () => opened.remove() }, h('div.title', h('h2', title), close), ...content);
-  document.body.append(opened);
-  opened.showModal();
-  return opened;
+/** Makes a form that only reads. Its fields are kept in the address, and it runs again when the user returns. @type {MakeForm} */
+export function searchForm(press, work, ...fields) {
+  const made = form(press, work, ...fields);
+  const controls = controlsOf(made);
+  made.addEventListener('submit', () => remember(Object.fromEntries(controls.map((control) => [control.name, textOf(control)]))));
+
+  const recalled = controls.filter(({ name }) => recall(name));
+  for (const control of recalled) setValue(control, recall(control.name));
+  // A form cannot be submitted until the caller has put it on the page.
+  if (recalled.length) queueMicrotask(() => made.requestSubmit());
+  return made;
 }
 
-/** Asks before an action that cannot be undone. If `work` fails, the dialog stays open with its error. @param {string} action @param {string} effect @param {() => Promise<void>} work */
-export function confirmation(action, effect, work) {
-  const sure = form(action, () => work().then(() => opened.close()), h('p', effect));
-  const opened = dialog(action, sure);
+/** Keeps a filter's value in the address. @template {Control} T @param {T} control */
+export function remembered(control) {
+  if (recall(control.name)) setValue(control, recall(control.name));
+  control.addEventListener('input', () => remember({ [control.name]: textOf(control) }));
+  return control;
+}
+
+/**
+ * Makes a filter that costs requests, and so applies once it is entered or cleared. It is kept in the address.
+ * @param {string} name
+ * @param {string} label
+ * @param {() => void} changed
+ */
+export function filterField(name, label, changed) {
+  let applied = recall(name);
+  const element = input(name, { type: 'search', id: 'search', size: 28, value: applied, placeholder: label, 'aria-label': label });
+
+  function apply() {
+    if (element.value === applied) return;
+    applied = element.value;
+    remember({ [name]: applied });
+    changed();
+  }
+
+  element.addEventListener('change', apply);
+  element.addEventListener('input', () => element.value || apply());
+  return { element, applied: () => applied };
 }

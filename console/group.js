@@ -1,79 +1,127 @@
 // One group's members, offsets, work queues and selectors.
 
-import { change, every, get, permitted, segment } from './api.js';
+import { describePermissions } from './access.js';
+import { goAfter } from './address.js';
+import { change, get, permitted, SLOW_MS, segment } from './api.js';
+import { healthy } from './cluster.js';
+import { confirmation, dialog } from './dialog.js';
 import { button, empty, h, put, say, title } from './dom.js';
-import { confirmation, dialog, form, input, labelled } from './form.js';
+import { reworded } from './failure.js';
+import { form, input, labelled } from './form.js';
 import { count, counted, duration } from './format.js';
 import { lagOf, PAUSED, REBALANCING } from './groups.js';
 import { history } from './lag.js';
-import { queues } from './queue.js';
+import { openQueue, queueOf } from './queue.js';
+import { resource } from './resource.js';
 import { table } from './table.js';
 
-const STUCK_MS = 30_000;
+/** The most partitions that are named for a member. */
+const ASSIGNED_MAX = 8;
+
+/** `requestedAt` is on the clock of `performance`. @typedef {{ group: Group, may: Permitted, queue?: Queue, requestedAt: number }} GroupPage */
 
 /** @type {View} */
-export function group(main, signal, place) {
-  const [name] = place;
+export function group(main, signal, [name, tab, addressed]) {
   const path = `groups/${segment(name)}`;
-  const [about, trend, body, queue] = [h('span'), h('span'), h('div'), queues(signal, place)];
-  const positions = table('Offsets', ['Topic', '#Partition', '#Next', '#End', '#Lag', 'Consumer', 'State']);
-  const members = table('Members', ['Consumer', 'Partitions']);
-  const work = table('Work', ['Topic', '#In flight', '#Awaiting retry', '#Dead-lettering', '#Dead letters', '#Idle workers', 'Dead-letter topic']);
-  const stored = selectors();
-  /** When each offset last moved. @type {Record<string, { to: number, at: number }>} */
-  const moved = {};
-
-  /** @param {Position} position @param {Group} group */
-  function state({ topic, partition, committed, lag, missed, consumer_id: reader, stuck }, { assignment: how, work }) {
-    const last = (moved[`${topic}/${partition}`] ??= { to: committed, at: Date.now() });
-    const paused = work?.some((on) => on.topic === topic && on.paused);
-    if (last.to !== committed || paused) Object.assign(last, { to: committed, at: Date.now() });
-    const quiet = Date.now() - last.at;
-    if (lag === null) return { text: 'leader unreachable', kind: 'bad' };
-    if (missed) return { text: `missed ${counted(missed, 'offset')}, deleted by retention or a purge`, kind: 'bad' };
-    if (paused) return PAUSED;
-    if (stuck) return how?.rebalancing ? REBALANCING : { text: 'stuck: no consumer', kind: 'bad' };
-    if (lag && quiet > STUCK_MS) return { text: `stuck: no progress by ${reader ?? 'workers'} for ${duration(quiet)}`, kind: 'bad' };
-    return lag ? { text: 'behind', kind: 'warn' } : { text: 'up to date', kind: 'good' };
-  }
-
   const reset = button('Reset…', { onclick: () => resetter(name, path) });
   const actions = h('div.row', { hidden: true }, reset, button('Delete…', { class: 'bad', onclick: () => remove(name, path) }));
-  /** @type {Permitted | undefined} */
-  let may;
-  put(main, title(name, actions), h('p', { class: 'quiet row' }, about, trend), queue.head, body, stored.element);
-  every(2_000, signal, async () => {
-    const since = performance.now();
-    /** @type {Group} */
-    const seen = await get(path, signal).catch((error) => {
-      if (error.status === 403 || error.status === 404) {
-        queue.head.hidden = true;
-        stored.show([]);
-        put(body, empty(error.message));
-      }
-      throw error;
-    });
-    may ??= await permitted({ group: name }, signal);
+  /** The topic of the queue that is shown. Its buttons must not move to another one. @type {string | undefined} */
+  let topic;
+
+  /** @returns {Promise<GroupPage>} */
+  async function load() {
+    const requestedAt = performance.now();
+    /** @type {[Group, Permitted]} */
+    const [group, may] = await Promise.all([get(path, signal, SLOW_MS), permitted({ group: name }, signal)]);
+    const all = group.work ?? [];
+    topic ??= (all.find((work) => work.topic === addressed) ?? all[0])?.topic;
+    const work = all.find((work) => work.topic === topic);
+    return { group, may, queue: work && (await queueOf(name, work, may, signal)), requestedAt };
+  }
+
+  /** @param {HTMLElement} place @param {GroupPage} page @param {AbortSignal} signal */
+  function open(place, { group, may, queue }, signal) {
+    const [about, trend] = [h('span'), h('span')];
+    const opened = queue && openQueue(queue, group, tab, signal);
+    const progress = opened?.content ? undefined : offsets();
+    put(place, h('p', { class: 'quiet row' }, about, trend), opened?.head, opened?.content, progress?.element);
     actions.hidden = !may.manage;
-    const [lag, how] = [lagOf(seen), seen.assignment];
-    const kind = how?.client_side ? ` · client-side assignment (${how.protocol_type}/${how.assignor})` : how?.consumer_protocol ? ' · consumer protocol (KIP-848)' : '';
-    say(about, `${activity(seen)} · lag ${Number.isNaN(lag) ? 'unknown' : count(lag)}${kind}`);
-    put(trend, history(name, lag));
-    const content = await queue.show(seen, since);
-    stored.show(content ? [] : (seen.selectors ?? []));
-    if (content) return body.firstChild === content || put(body, content);
-    positions.fill(seen.partitions.map((at) => [{ text: at.topic, href: `#/topics/${at.topic}` }, at.partition, at.next_offset, at.high_watermark, at.lag, at.consumer_id ?? 'none', state(at, seen)]));
-    members.fill(
-      seen.members.map(({ consumer_id: consumer, assigned }) => {
-        const reads = assigned.slice(0, 8).map(({ topic, partition }) => `${topic}/${partition}`);
-        return [consumer, reads.join(', ') + (assigned.length > 8 ? ' …' : '') || (how?.client_side ? '' : 'none (standby)')];
-      }),
-    );
-    work.fill((seen.work ?? []).map((on) => [on.topic, on.out, on.retries, on.dying, deadLetters(on), on.waiting_workers, on.dead_letter_error ? { text: on.dead_letter_error, kind: 'bad' } : { text: on.dead_letter_topic, href: `#/topics/${on.dead_letter_topic}` }]));
-    const source = seen.partitions[0]?.topic ?? `'${seen.selectors?.[0]?.topics ?? 'TOPIC'}'`;
-    const readers = seen.work?.length ? work.element : seen.members.length ? members.element : empty('No active consumers. To read without moving this group’s offsets:', `pubsub subscribe ${source}`);
-    if (body.lastChild !== readers && !(readers.matches('.empty') && body.querySelector('h2 + .empty'))) put(body, h('h2', 'Offsets'), positions.element, h('h2', seen.work?.length ? 'Workers' : 'Members'), readers);
-  });
+    signal.addEventListener('abort', () => actions.toggleAttribute('hidden', true));
+
+    return (/** @type {GroupPage} */ { group, requestedAt }) => {
+      say(about, describe(group, may));
+      put(trend, history(name, lagOf(group)));
+      opened?.show(group, requestedAt);
+      progress?.show(group);
+    };
+  }
+
+  function notFound() {
+    topic = undefined;
+    return empty(`The group ${name} does not exist. It may have been deleted, or have expired.`);
+  }
+
+  put(main, title(name, actions), resource(signal, { refreshMs: 2_000, load, identity: ({ may, queue }) => [may, queue], open, notFound }));
+}
+
+/** @param {Group} group @param {Permitted} may */
+function describe(group, may) {
+  const [lag, how] = [lagOf(group), group.assignment];
+  const protocol = how?.client_side ? `client-side assignment (${how.protocol_type}/${how.assignor})` : how?.consumer_protocol && 'consumer protocol (KIP-848)';
+  return [activity(group), `lag ${Number.isNaN(lag) ? 'unknown' : count(lag)}`, protocol, describePermissions(may)].filter(Boolean).join(' · ');
+}
+
+/** The group's offsets, its members or workers, and its selectors. */
+function offsets() {
+  const positions = table('Offsets', ['*Topic', '#Partition', '#Next', '#End', '#Lag', '*Consumer', '*State']);
+  const members = table('Members', ['*Consumer', '*Partitions']);
+  const work = table('Work', ['*Topic', '#In flight', '#Awaiting retry', '#Dead-lettering', '#Dead letters', '#Idle workers', '*Dead-letter topic']);
+  const [heading, command, stored] = [h('h2'), h('code'), selectors()];
+  const nobody = h('p.empty', 'No active consumers. To read without moving this group’s offsets:', command);
+
+  /** @param {Group} group */
+  function show(group) {
+    positions.fill(group.partitions.map((at) => [topicLink(at.topic), at.partition, at.next_offset, at.high_watermark, at.lag, at.consumer_id ?? 'none', state(at, group)]));
+    members.fill(group.members.map((member) => [member.consumer_id, assignment(member, group)]));
+    work.fill((group.work ?? []).map(workRow));
+    stored.show(group.selectors ?? []);
+
+    const isQueue = Boolean(group.work?.length);
+    say(heading, isQueue ? 'Workers' : 'Members');
+    say(command, `pubsub subscribe ${group.partitions[0]?.topic ?? `'${group.selectors?.[0]?.topics ?? 'TOPIC'}'`}`);
+    work.element.hidden = !isQueue;
+    members.element.hidden = !group.members.length;
+    nobody.hidden = isQueue || group.members.length > 0;
+  }
+
+  return { element: h('div', h('h2', 'Offsets'), positions.element, heading, work.element, members.element, nobody, stored.element), show };
+}
+
+/** @param {string} topic @returns {Told} */
+const topicLink = (topic) => ({ text: topic, href: `#/topics/${topic}` });
+
+/** @param {Position} position @param {Group} group @returns {Told} */
+function state({ topic, lag, missed, stuck, stalled_ms: stalled }, { assignment: how, work }) {
+  if (lag === null) return { text: 'leader unreachable', kind: 'bad' };
+  if (missed) return { text: `missed ${counted(missed, 'offset')}, deleted by retention or a purge`, kind: 'bad' };
+  if (work?.some((on) => on.topic === topic && on.paused)) return PAUSED;
+  if ((stuck || stalled) && how?.rebalancing) return REBALANCING;
+  if (stuck) return { text: 'stuck: no consumer', kind: 'bad' };
+  if (stalled) return { text: `stuck: no progress for ${duration(stalled)}`, kind: 'bad' };
+  return lag ? { text: 'behind', kind: 'warn' } : healthy('up to date');
+}
+
+/** @param {Member} member @param {Group} group */
+function assignment({ assigned }, group) {
+  if (!assigned.length) return group.assignment?.client_side ? '' : 'none (standby)';
+  const named = assigned.slice(0, ASSIGNED_MAX).map(({ topic, partition }) => `${topic}/${partition}`);
+  return named.join(', ') + (assigned.length > named.length ? ` and ${count(assigned.length - named.length)} more` : '');
+}
+
+/** @param {Work} work @returns {Cell[]} */
+function workRow(work) {
+  const destination = work.dead_letter_error ? { text: reworded(work.dead_letter_error), kind: 'bad' } : topicLink(work.dead_letter_topic);
+  return [work.topic, work.out, work.retries, work.dying, deadLetters(work), work.waiting_workers, destination];
 }
 
 /** A queue's workers are not members, so it reports their jobs. @param {Group} group */
@@ -86,10 +134,7 @@ function activity({ members, work = [] }) {
 /** @param {string} name @param {string} path */
 function remove(name, path) {
   const effect = `This deletes the offsets, queue settings and open jobs of ${name}. Its topics keep their records. A consumer or worker that returns starts as a new group.`;
-  confirmation('Delete the group', effect, async () => {
-    await change('DELETE', path);
-    location.hash = '#/groups';
-  });
+  confirmation('Delete the group', effect, () => goAfter(change('DELETE', path), '#/groups'));
 }
 
 /** @param {Work} work @returns {Told} */
@@ -120,11 +165,11 @@ function selectors() {
 
 /** Previews a reset first. @param {string} name @param {string} path */
 function resetter(name, path) {
-  const preview = table('Changes', ['Topic', '#Partition', '#Current', '#New', 'Effect']);
+  const preview = table('Changes', ['*Topic', '#Partition', '#Current', '#New', 'Effect']);
   /** @type {object} */
   let wanted;
   const send = (dry_run = false) => change('POST', `${path}/reset`, { ...wanted, dry_run });
-  const sure = form('Reset the group', async () => (await send(), opened.close()), preview.element);
+  const sure = form('Reset the group', () => send().then(() => opened.close()), preview.element);
   const ask = form(
     'Preview',
     async (given) => {
@@ -147,6 +192,6 @@ function resetter(name, path) {
     labelled('Partition', input('partition', { type: 'number', min: 0, placeholder: 'all partitions' })),
   );
   sure.hidden = true;
-  ask.addEventListener('input', () => (sure.hidden = true));
+  ask.addEventListener('input', () => sure.toggleAttribute('hidden', true));
   const opened = dialog(`Reset ${name}`, ask, sure);
 }

@@ -1,30 +1,37 @@
 // The records of a key in a topic with `index_keys`, newest first.
 
 import { h, put } from './dom.js';
-import { form, input, labelled } from './form.js';
+import { searchForm } from './form.js';
 import { clock } from './format.js';
+import { keyField, keyFilter } from './key.js';
 import { pager } from './pager.js';
 import { preview } from './record.js';
 
 /** @param {Topic} topic @param {AbortSignal} signal */
-export function keyHistory({ name }, signal) {
+export function keyHistory(topic, signal) {
   const found = h('div');
-  const ask = form(
+
+  /** @param {Place & { ts_ms: number }} record @param {string} text */
+  function row({ partition, offset, ts_ms: at }, text) {
+    const place = `${partition}:${offset}`;
+    return [place, { text: clock(at, true), sort: at }, ...preview(`Record ${place}`, text, at, topic)];
+  }
+
+  const ask = searchForm(
     'Show history',
     async (given) => {
-      const path = `topics/${name}/records?${new URLSearchParams({ key: given('key') })}`;
+      const { parameters, accepts } = keyFilter(given('key'));
       const list = pager(signal, {
         caption: 'History',
-        columns: ['Offset', 'Time', '*Key', '*Value'],
-        none: 'No record has this key.',
-        path: () => path,
+        columns: ['Offset', 'Time', '~Key', '~Value'],
+        query: () => ({ path: `topics/${topic.name}/records`, parameters, accepts, none: `No record matches the key “${given('key')}”.` }),
         member: 'records',
         isBackward: true,
-        row: ({ partition, offset, ts_ms: at }, text) => [`${partition}:${offset}`, { text: clock(at, true), sort: at }, ...preview(`Record ${partition}:${offset}`, text, at, name)],
+        row,
       });
       put(found, list.element);
     },
-    labelled('Key', input('key', { id: 'search', required: true }), 'Shows the records with exactly this key, newest first.'),
+    keyField({ required: true }),
   );
-  return h('section', h('div.narrow', ask), found);
+  return h('section', h('p.quiet', 'Shows the records with exactly this key, newest first.'), h('div.narrow', ask), found);
 }

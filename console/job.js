@@ -1,11 +1,15 @@
 // One job of a work queue: its state and its record, and cancelling it.
 
 import { change, look, SLOW_MS } from './api.js';
+import { confirmation, dialog } from './dialog.js';
 import { button, h, put, say } from './dom.js';
-import { confirmation, dialog, form, input, labelled } from './form.js';
+import { form, input, labelled } from './form.js';
 import { clock, count } from './format.js';
 import { members } from './json.js';
 import { whole } from './record.js';
+
+/** A redriven job has a partition from this one on, and its record is in the dead-letter topic. */
+const REDRIVEN_PARTITION_FIRST = 1_000_000;
 
 /** The states of a job that was delivered and is not finished. @type {Record<Job['state'], Told>} */
 export const OPEN_STATES = { waiting: { text: 'awaiting retry', kind: 'warn' }, in_flight: { text: 'in flight' }, dead_lettering: { text: 'dead-lettering', kind: 'bad' } };
@@ -25,6 +29,14 @@ export const stateOf = ({ state, cancelled }) => (cancelled ? { ...STATES[state]
 /** Returns when a waiting job can be delivered again. @param {number} dueMs */
 export const nextAttempt = (dueMs) => (dueMs > Date.now() ? clock(dueMs) : 'now');
 
+/** Returns a job, and its record as the broker sent it. @param {Queue} queue @param {Place} place @param {AbortSignal} signal */
+export async function loadJob({ path, topic }, { partition, offset }, signal) {
+  const text = await (await look(`${path}/jobs/${partition}/${offset}?topic=${topic}`, signal, undefined, SLOW_MS)).text();
+  /** @type {JobDetail} */
+  const job = JSON.parse(text);
+  return { job, record: job.record && members(text).record };
+}
+
 /** Opens a dialog that looks up jobs. @param {Queue} queue @param {AbortSignal} signal @param {Place} [first] a job to show at once */
 export function lookUpJob(queue, signal, first) {
   const [found, outcome] = [h('div'), h('output')];
@@ -32,14 +44,12 @@ export function lookUpJob(queue, signal, first) {
   /** @param {Place} place */
   async function show(place) {
     put(found);
-    const response = await look(`${queue.path}/jobs/${place.partition}/${place.offset}?topic=${queue.topic}`, signal, undefined, SLOW_MS);
-    const text = await response.text();
-    /** @type {JobDetail} */
-    const job = JSON.parse(text);
+    const { job, record: text } = await loadJob(queue, place, signal);
 
     const isOver = job.cancelled || job.state === 'finished' || job.state === 'removed';
     const action = queue.may.manage && !isOver && h('div.row', button('Cancel…', { class: 'bad', onclick: () => confirmCancel(place) }));
-    const record = job.record && h('div.found', whole({ text: members(text).record, at: job.record.ts_ms }, queue.topic));
+    const source = place.partition < REDRIVEN_PARTITION_FIRST ? { name: queue.topic } : undefined;
+    const record = text && job.record && h('div.found', whole({ text, at: job.record.ts_ms }, source));
     put(found, facts(job), action, record);
   }
 

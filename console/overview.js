@@ -1,8 +1,8 @@
 // The first view: whether the cluster is well, who does what, and what happened.
 
 import { every, get, SLOW_MS } from './api.js';
-import { watch } from './cluster.js';
-import { empty, h, line, put, say } from './dom.js';
+import { isDown, watch } from './cluster.js';
+import { h, line, put, say } from './dom.js';
 import { bytes, clock, count, counted, rate } from './format.js';
 import { table } from './table.js';
 
@@ -10,21 +10,24 @@ const [EVENTS_MAX, LINES_MAX] = [500, 50];
 /** The most groups with dead letters that are named. */
 const GROUPS_MAX = 3;
 
-/** Says in one sentence how the cluster is. @param {Overview} overview */
-function verdict({ controller, electing, health }) {
-  if (controller === null) return electing ? 'Electing a controller' : 'No controller';
-  return { ok: 'Healthy', degraded: 'Degraded', down: 'Some partitions reject writes' }[health.status];
+/** Says in one sentence how the cluster is. @param {Overview} overview @param {number[]} down */
+function verdict({ controller, electing, health, brokers }, down) {
+  const voters = brokers.filter(({ voter }) => voter);
+  const canElect = 2 * voters.filter(({ broker_id: id }) => !down.includes(id)).length > voters.length;
+  if (controller === null) return electing && canElect ? 'Electing a controller' : 'No controller';
+  return { ok: down.length ? 'Degraded' : 'Healthy', degraded: 'Degraded', down: 'Some partitions reject writes' }[health.status];
 }
 
-/** Says what is wrong, and what comes of it. @param {Overview} overview */
-function reasons({ controller, health }) {
+/** Says what is wrong, and what comes of it. @param {Overview} overview @param {number[]} down */
+function reasons({ controller, health }, down) {
   const some = (/** @type {Troubled} */ { count: number, first }, /** @type {string} */ what) =>
     number && `${counted(number, 'partition')} ${what}: ${first.slice(0, 5).join(', ')}${number > 5 ? ' …' : ''}`;
   return [
     controller === null && 'Topics can’t be changed until a majority of the voters is up.',
-    health.brokers_down.length > 0 && `No response from broker ${health.brokers_down.join(', ')}.`,
+    down.length > 0 && `No response from ${down.length > 1 ? 'brokers' : 'broker'} ${down.join(', ')}.`,
     some(health.partitions_without_leader, 'without a leader'),
     some(health.partitions_below_min_isr, 'with too few in-sync replicas to accept writes'),
+    health.partitions_without_disk_space && some(health.partitions_without_disk_space, 'without disk space'),
     some(health.partitions_with_replicas_behind, 'with a replica out of sync'),
     ...(health.warnings ?? []),
   ].filter(Boolean);
@@ -35,9 +38,9 @@ function row({ broker_id: id, controller, state, gossip, leads, holds, load }) {
   const sized = (/** @type {number} */ size, isBad = false) => ({ text: bytes(size), sort: size, kind: isBad ? 'bad' : '' });
   return [
     { text: `Broker ${id}`, sort: id, kind: controller ? 'controller' : '' },
-    { text: state, kind: state === 'active' ? 'good' : 'bad' },
+    isDown(id) ? { text: 'not responding', kind: 'bad' } : { text: state, kind: state !== 'active' ? 'bad' : load ? 'good' : '' },
     { text: gossip ?? 'unknown', kind: gossip === 'alive' ? '' : 'bad' },
-    leads,
+    isDown(id) ? null : leads,
     holds,
     load && sized(load.file_bytes),
     // With less than that it refuses records.
@@ -67,7 +70,8 @@ function follow(place, signal) {
       const key = event.event + (event.partition === undefined ? event.id : Math.round(event.at_ms / 1_000));
       const line = /** @type {any} */ (document.getElementById(key)) ?? h('li', { id: key });
       const [what, about, now] = parts(event);
-      const told = (line.value += 1) > 1 ? [what, `${line.value} partitions`] : [what, about, now];
+      line.value += 1;
+      const told = line.value > 1 ? [what, `${line.value} partitions`] : [what, about, now];
       if (/fenced|silent|rolled_back/.test(event.event) || event.leader === null) line.className = 'bad';
       put(line, h('time', clock(event.at_ms)), ...told.map((text) => h('span', text)));
       place.prepend(line);
@@ -100,11 +104,11 @@ export function overview(main, signal) {
   const dead = h('p.row', { hidden: true });
   let followsDeadLetters = false;
   const body = h('div', why, dead, h('dl.numbers', ...shown), h('h2', 'Brokers'), brokers.element, h('h2', 'Events'), events);
-  const denied = empty('Sign in to see the cluster.');
-  put(main, title, denied, body);
-  watch(signal, ({ may, overview: seen, forbidden, into, out }) => {
+  put(main, title, body);
+  watch(signal, ({ may, overview: seen, down, silentSince, into, out }) => {
     if (may && !may.monitor) return location.replace('#/topics');
-    [body.hidden, denied.hidden] = [!seen, !forbidden || !!may];
+    body.hidden = !seen;
+    body.classList.toggle('stale', Boolean(silentSince));
     if (!seen) return say(title, 'Overview');
     if (!followsDeadLetters) followDeadLetters(dead, signal);
     followsDeadLetters = true;
@@ -119,8 +123,8 @@ export function overview(main, signal) {
       say(numbers[at].value, String(value));
       put(numbers[at].more, ...more);
     });
-    say(title, verdict(seen));
-    say(why, reasons(seen).join('\n'));
+    say(title, silentSince ? 'Disconnected' : verdict(seen, down));
+    say(why, reasons(seen, down).join('\n'));
     brokers.fill(seen.brokers.map(row));
   });
   follow(events, signal);

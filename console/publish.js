@@ -14,7 +14,7 @@ export function publisher({ name, partition_count: partitions, config }) {
   const value = h('textarea', { name: 'value', rows: 6, placeholder: '{"n": 1}', spellcheck: 'false' });
   const headers = h('textarea', { name: 'headers', rows: 2, placeholder: 'source: console', spellcheck: 'false' });
   const hint = h('span', EXPECTED[kindOf(config)]);
-  const tombstone = input('tombstone', { type: 'checkbox', onchange: () => (value.disabled = !value.disabled) });
+  const tombstone = input('tombstone', { type: 'checkbox', onchange: () => value.toggleAttribute('disabled', tombstone.checked) });
   const more = [labelled('Headers', headers, 'One per line.'), labelled('Partition', input('partition', { type: 'number', min: 0, max: partitions - 1, placeholder: 'by key, or round-robin' }))];
   const delay = labelled('Delay (seconds)', input('delay', { type: 'number', min: 0, step: 'any', placeholder: 'none' }));
   const made = form(
@@ -48,6 +48,7 @@ export function publisher({ name, partition_count: partitions, config }) {
     /** Disables the form while the topic is read-only. @param {Topic} seen */
     show(seen) {
       config = seen.config;
+      say(hint, value.value ? describe(value.value, kindOf(config)) : EXPECTED[kindOf(config)]);
       const why = whyReadOnly(seen.mirror);
       say(reason, why);
       [reason.hidden, fields.disabled] = [!why, Boolean(why)];

@@ -1,8 +1,9 @@
 // Deletes a topic's records, and keeps its settings and groups.
 
 import { change } from './api.js';
+import { dialog } from './dialog.js';
 import { h } from './dom.js';
-import { dialog, form, input, labelled } from './form.js';
+import { form, input, labelled } from './form.js';
 import { moment } from './format.js';
 import { table } from './table.js';
 

@@ -1,9 +1,11 @@
 // A group's work queue on one topic: its tabs, its state and lag, pausing, and its settings.
 
-import { change, permitted, segment } from './api.js';
+import { change, get, permitted, SLOW_MS, segment } from './api.js';
+import { healthy } from './cluster.js';
 import { button, h, put, say } from './dom.js';
-import { form, input, labelled, report, showWarnings } from './form.js';
-import { counted } from './format.js';
+import { editor } from './editor.js';
+import { input, labelled, report, showWarnings } from './form.js';
+import { counted, duration } from './format.js';
 import { lagOf } from './groups.js';
 import { jobs } from './jobs.js';
 import { deadLetters } from './redrive.js';
@@ -26,59 +28,77 @@ const FIELDS = [
 /** The causes of a blocked queue that its owner has chosen, and that are therefore not faults. */
 const LIMITS = ['max_in_flight', 'rate_limit'];
 
-/** Shows the queue that the address names, or else the group's first. @param {AbortSignal} signal @param {string[]} place */
-export function queues(signal, [group, tab, topic]) {
-  const head = h('div');
-  /** @type {Awaited<ReturnType<typeof open>> | undefined} */
-  let opened;
-
-  /** Returns the tab's content, unless that is the offsets. @param {Group} seen @param {number} since when it was requested */
-  async function show({ work: all = [], partitions }, since) {
-    // Once shown, the buttons must stay with their topic.
-    const work = all.find((on) => on.topic === topic) ?? (opened ? undefined : all[0]);
-    head.hidden = !work;
-    if (!work) return false;
-    topic = work.topic;
-    opened ??= await open(head, signal, [group, tab], work, all.map((on) => on.topic));
-    opened.show(work, since, lagOf({ partitions: partitions.filter((at) => at.topic === topic) }));
-    return opened.content;
-  }
-
-  return { head, show };
+/**
+ * Returns a group's queue, with what the user may do with it.
+ * @param {string} group
+ * @param {Work} work
+ * @param {Permitted} onGroup
+ * @param {AbortSignal} signal
+ * @returns {Promise<Queue>}
+ */
+export async function queueOf(group, { topic, dead_letter_topic: deadTopic }, onGroup, signal) {
+  const [onTopic, onDead] = onGroup.administer ? [onGroup, onGroup] : await Promise.all([topic, deadTopic].map((topic) => permitted({ topic }, signal)));
+  const manage = onGroup.manage && (onTopic.read || onTopic.publish || onTopic.manage);
+  const readJobs = onGroup.read && onTopic.read;
+  return { group, topic, path: `groups/${segment(group)}`, may: { manage, redrive: onTopic.publish, readJobs, readDeadLetters: readJobs && onDead.read } };
 }
 
-/** @param {HTMLElement} head @param {AbortSignal} signal @param {string[]} place @param {Work} work @param {string[]} topics */
-async function open(head, signal, [group, tab], work, topics) {
-  const { topic } = work;
-  const [onGroup, onTopic, onDead] = await Promise.all([{ group }, { topic }, { topic: work.dead_letter_topic }].map((on) => permitted(on, signal)));
-  const manage = onGroup.manage && (onTopic.read || onTopic.publish || onTopic.manage);
-  const reads = onGroup.read && onTopic.read;
-  /** @type {Queue} */
-  const shown = { group, topic, path: `groups/${segment(group)}`, may: { manage, redrive: onTopic.publish } };
-  const offered = ['offsets', ...(reads ? ['jobs'] : []), ...(reads && onDead.read ? ['dead-letters'] : []), 'settings'];
+/** @param {Group} group @param {string} topic */
+function workOf(group, topic) {
+  const work = group.work?.find((on) => on.topic === topic);
+  if (!work) throw new Error(`The group no longer has a queue for ${topic}.`);
+  return work;
+}
+
+/**
+ * Returns a queue's head, and the content of its tab unless that is the offsets.
+ * @param {Queue} queue
+ * @param {Group} group
+ * @param {string} tab
+ * @param {AbortSignal} signal
+ */
+export function openQueue(queue, group, tab, signal) {
+  const { topic, may } = queue;
+  const offered = ['offsets', ...(may.readJobs ? ['jobs'] : []), ...(may.readDeadLetters ? ['dead-letters'] : []), 'settings'];
   const chosen = offered.includes(tab) ? tab : 'offsets';
   /** @type {(tab: string, topic: string) => string} */
-  const link = (tab, topic) => `#/groups/${encodeURIComponent(group)}/${tab}/${topic}`;
+  const link = (tab, topic) => `#/groups/${encodeURIComponent(queue.group)}/${tab}/${topic}`;
   const tabs = offered.map((to) => h('a', { href: link(to, topic), 'aria-current': to === chosen && 'page' }, to.replace('-', ' ')));
-  const others = topics.length > 1 && h('nav.topics', { 'aria-label': 'Queues' }, 'Queue:', ...topics.sort().map((to) => h('a', { href: link(chosen, to), 'aria-current': to === topic && 'page' }, to)));
-  const bar = status(shown);
-  put(head, others, bar.element, h('nav.tabs', { 'aria-label': group }, ...tabs));
-  const content = chosen === 'jobs' ? jobs(shown, signal) : chosen === 'dead-letters' ? deadLetters(shown, signal) : chosen === 'settings' && settings(shown, work);
-  return { content, show: bar.show };
+  const others = h('nav.topics', { 'aria-label': 'Queues' });
+  const bar = status(queue);
+
+  /** @param {Group} group @param {number} requestedAt */
+  function show(group, requestedAt) {
+    const topics = (group.work ?? []).map((on) => on.topic).sort();
+    others.hidden = topics.length < 2;
+    if (others.textContent !== `Queue:${topics.join('')}`) {
+      put(others, 'Queue:', ...topics.map((to) => h('a', { href: link(chosen, to), 'aria-current': to === topic && 'page' }, to)));
+    }
+    bar.show(workOf(group, topic), requestedAt, group.partitions.filter((at) => at.topic === topic));
+  }
+
+  function content() {
+    if (chosen === 'jobs') return jobs(queue, signal);
+    if (chosen === 'dead-letters') return deadLetters(queue, signal);
+    if (chosen === 'settings') return settings(queue, workOf(group, topic), signal);
+  }
+
+  return { head: h('div', others, bar.element, h('nav.tabs', { 'aria-label': queue.group }, ...tabs)), content: content(), show };
 }
 
 /** Shows whether the queue delivers jobs, its lag total, and the warnings about its settings. @param {Queue} queue */
 function status({ path, topic, may }) {
   const [state, lag, outcome] = [h('span', { role: 'status' }), h('span.quiet'), h('output')];
-  const [dead, warnings] = [h('span.warn', { hidden: true }), h('div.warnings')];
+  const [stuck, dead, warnings] = [h('span.bad', { hidden: true }), h('span.warn', { hidden: true }), h('div.warnings')];
   let [paused, changedAt] = [false, 0];
   const toggle = button('', { onclick: () => report(outcome, pause) });
 
   /** @param {Work} work */
   function draw(work) {
-    const { text, kind } = delivery(work);
+    const { text, kind = '' } = delivery(work);
     paused = Boolean(work.paused);
-    state.className = kind;
+    // A queue that is stuck is running, but not well.
+    state.className = kind === 'good' && !stuck.hidden ? '' : kind;
     say(state, text);
     say(toggle, paused ? 'Resume' : 'Pause');
   }
@@ -88,9 +108,13 @@ function status({ path, topic, may }) {
     changedAt = performance.now();
   }
 
-  /** @param {Work} work @param {number} since when `work` was requested @param {number} total */
-  function show(work, since, total) {
-    say(lag, `${counted(total, 'unfinished job')} in ${topic}`);
+  /** @param {Work} work @param {number} since when `work` was requested @param {Position[]} partitions */
+  function show(work, since, partitions) {
+    const total = lagOf({ partitions });
+    say(lag, Number.isNaN(total) ? `Unfinished jobs in ${topic}: unknown` : `${counted(total, 'unfinished job')} in ${topic}`);
+    const stalled = Math.max(0, ...partitions.map((at) => at.stalled_ms ?? 0));
+    stuck.hidden = !stalled;
+    say(stuck, stalled ? `Stuck: no progress for ${duration(stalled)}` : '');
     dead.hidden = !work.pending_dead_letters;
     say(dead, `${work.pending_dead_letters_partial ? 'At least ' : ''}${counted(work.pending_dead_letters ?? 0, 'pending dead letter')}`);
     showWarnings(warnings, work.warnings);
@@ -98,41 +122,33 @@ function status({ path, topic, may }) {
     if (since > changedAt) draw(work);
   }
 
-  return { element: h('div', h('div.row', may.manage && toggle, state, lag, dead, outcome), warnings), show };
+  return { element: h('div', h('div.row', may.manage && toggle, state, stuck, lag, dead, outcome), warnings), show };
 }
 
 /** Returns whether a queue delivers jobs, or else why not. @param {Work} work */
 function delivery({ paused, blocked }) {
   if (paused) return { text: 'Paused: workers get no jobs', kind: 'warn' };
-  if (!blocked) return { text: 'Running', kind: 'good' };
+  if (!blocked) return healthy('Running');
   return LIMITS.includes(blocked.cause) ? { text: `Limited: ${blocked.message}`, kind: 'warn' } : { text: `Blocked: ${blocked.message}`, kind: 'bad' };
 }
 
-/** @param {Queue} queue @param {Work} work */
-function settings({ path, topic, may }, work) {
-  const now = { ...work };
+/** @param {Queue} queue @param {Work} work @param {AbortSignal} signal */
+function settings({ path, topic, may }, work, signal) {
   // A broker of the previous release reports only some.
-  const known = FIELDS.filter(([field]) => field in now);
-  const fields = known.map(([field, label, min, hint]) => labelled(label, input(field, { type: 'number', min, step: field === 'backoff_multiplier' && 'any', value: now[field], required: true }), hint));
-  const fair = input('fair', { type: 'checkbox', checked: now.fair });
-  const controls = h('div.fields', ...fields, 'fair' in now && h('div', h('label.check', fair, 'Keys take turns')));
-  if (!may.manage) return h('fieldset.narrow', { disabled: true }, controls);
-  const warnings = h('div.warnings', { role: 'status' });
-  const save = form(
-    'Save',
-    async (given) => {
-      showWarnings(warnings);
-      /** @type {Record<string, number | boolean>} */
-      const wanted = Object.fromEntries(known.filter(([field]) => Number(given(field)) !== now[field]).map(([field]) => [field, Number(given(field))]));
-      if (fair.checked !== Boolean(now.fair)) wanted.fair = fair.checked;
-      if (!Object.keys(wanted).length) return 'Nothing to change.';
-      /** @type {Work} */
-      const saved = await change('PATCH', path, { topic, ...wanted });
-      Object.assign(now, wanted);
-      showWarnings(warnings, saved.warnings);
-      return 'Saved.';
-    },
-    controls,
-  );
-  return h('div.narrow', save, warnings);
+  const known = FIELDS.filter(([field]) => field in work);
+  const fields = known.map(([field, label, min, hint]) => labelled(label, input(field, { type: 'number', min, step: field === 'backoff_multiplier' && 'any', required: true }), hint));
+  const fair = 'fair' in work && h('div', h('label.check', input('fair', { type: 'checkbox' }), 'Keys take turns'));
+
+  async function load() {
+    const now = workOf(await get(path, signal, SLOW_MS), topic);
+    return { ...Object.fromEntries(known.map(([field]) => [field, String(now[field] ?? '')])), fair: now.fair ? 'on' : '' };
+  }
+
+  /** @param {Record<string, string>} changes */
+  async function save(changes) {
+    const values = Object.entries(changes).map(([field, text]) => [field, field === 'fair' ? Boolean(text) : Number(text)]);
+    return (await change('PATCH', path, { topic, ...Object.fromEntries(values) })).warnings;
+  }
+
+  return h('div.narrow', editor(signal, { load, save, mayChange: may.manage }, h('div.fields', ...fields, fair)));
 }

@@ -1,8 +1,9 @@
 // A group's dead letters, and redriving or discarding them.
 
 import { change } from './api.js';
+import { confirmation, dialog } from './dialog.js';
 import { button, h, say } from './dom.js';
-import { confirmation, dialog, form, input } from './form.js';
+import { filterField, form, input, remembered } from './form.js';
 import { clock, count, counted } from './format.js';
 import { pager } from './pager.js';
 import { preview } from './record.js';
@@ -17,8 +18,6 @@ export function deadLetters(queue, signal) {
   const { path, topic, may } = queue;
   const mayAct = may.redrive || may.manage;
   const selected = selection(queue, signal, (work) => list.act(work));
-  /** The text that the listed reasons contain. */
-  let wanted = '';
 
   /** @param {Place} place */
   async function redrive(place) {
@@ -63,30 +62,34 @@ export function deadLetters(queue, signal) {
   }
 
   function filter() {
-    wanted = reason.value;
     // It would also redrive those that the filter hides.
-    everything.hidden = Boolean(wanted);
+    everything.hidden = Boolean(reason.applied());
     selected.clear();
     list.restart();
   }
 
-  const all = input('redriven', { type: 'checkbox', onchange: filter });
-  const reason = input('reason', { type: 'search', placeholder: 'Reason contains', 'aria-label': 'Reason contains', onchange: filter, oninput: () => reason.value || filter() });
-  const everything = button('Redrive all…', { onclick: () => redriveAll(queue, signal, filter) });
+  /** @returns {PagedQuery} */
+  function query() {
+    const wanted = reason.applied();
+    const parameters = Object.entries({ topic, include_redriven: String(all.checked), ...(wanted && { reason: wanted }) });
+    const which = all.checked ? 'dead letter' : 'pending dead letter';
+    return { path: `${path}/dead-letters`, parameters, none: wanted ? `No ${which} matches the reason “${wanted}”, which is case-sensitive.` : `No ${which}s.` };
+  }
+
+  const all = remembered(input('redriven', { type: 'checkbox', onchange: filter }));
+  const reason = filterField('reason', 'Reason contains (case-sensitive)', filter);
+  const everything = button('Redrive all…', { hidden: Boolean(reason.applied()), onclick: () => redriveAll(queue, signal, filter) });
   const list = pager(
     signal,
     {
       caption: 'Dead letters',
-      columns: ['Offset', 'Time', '*Key', '*Value', '*Reason', '#Attempts', ...(mayAct ? ['Action', 'Select'] : ['State'])],
-      path: () => `${path}/dead-letters?${new URLSearchParams({ topic, include_redriven: String(all.checked), ...(wanted && { reason: wanted }) })}`,
+      columns: ['Offset', 'Time', '~Key', '~Value', '*Reason', '#Attempts', ...(mayAct ? ['Action', 'Select'] : ['State'])],
+      query,
       member: 'dead_letters',
       row,
-      get none() {
-        return wanted ? 'No dead letters with that reason.' : 'No dead letters.';
-      },
     },
-    reason,
-    mayAct && button('Select all', { onclick: () => list.act(() => selected.selectAll(wanted)) }),
+    reason.element,
+    mayAct && button('Select all', { onclick: () => list.act(() => selected.selectAll(reason.applied())) }),
     may.redrive && everything,
     h('label.check', all, 'Include redriven, discarded and processed'),
   );

@@ -6,19 +6,23 @@ import { read } from './record.js';
 
 /** The approximate size limit of one response. */
 const RESPONSE_BYTES_MAX = 1 << 20;
+/** The records of a response that is filtered here. */
+const UNFILTERED_RECORDS_MAX = 1_000;
 /** A partition is given up after this many consecutive responses that scanned nothing. */
 const STALLS_MAX = 3;
 
 /** @param {Topic} topic @param {Search} search */
-export function scan({ id, name }, { filter, from, partition: only }) {
+export function scan({ id, name }, { filters, from, partition: only }) {
   /** @type {ScanRange[]} */
   let ranges = [];
+  const conditions = filters.flatMap(({ parameters }) => parameters);
+  const checks = filters.flatMap(({ accepts }) => accepts ?? []);
 
   /** Reads the ends that are not known yet, and makes failed partitions eligible again. @param {AbortSignal} signal */
   async function prepare(signal) {
     /** @type {Topic} */
     const now = await get(`admin/topics/${name}?ends=true`, signal, SLOW_MS);
-    if (now.id !== id) throw new Error('The topic was deleted and recreated. Reload the page.');
+    if (now.id !== id) throw new Error('The topic was deleted and recreated.');
 
     if (!ranges.length) {
       const chosen = only === undefined ? Array.from({ length: now.partition_count }, (_, partition) => partition) : [only];
@@ -70,7 +74,11 @@ export function scan({ id, name }, { filter, from, partition: only }) {
   /** @param {ScanRange} range @param {number} limit @param {AbortSignal} signal */
   async function advance(range, limit, signal) {
     const { end = 0 } = range;
-    const { records, next } = await request(range, { from: String(range.next), max_records: String(limit) }, signal, filter);
+    const size = String(checks.length ? UNFILTERED_RECORDS_MAX : limit);
+    const page = await request(range, { from: String(range.next), max_records: size }, signal, conditions);
+    const matches = page.records.filter(({ text }) => checks.every((accepts) => accepts(text)));
+    // Matches beyond the limit are read again for the next page.
+    const [records, next] = [matches.slice(0, limit), matches[limit]?.offset ?? page.next];
 
     range.stalls = next > range.next ? 0 : range.stalls + 1;
     range.next = Math.min(Math.max(next, range.next), end);
@@ -78,7 +86,7 @@ export function scan({ id, name }, { filter, from, partition: only }) {
     return records.filter(({ offset }) => offset < end);
   }
 
-  /** @param {ScanRange} range @param {Record<string, string>} parameters @param {AbortSignal} signal @param {Search['filter']} conditions */
+  /** @param {ScanRange} range @param {Record<string, string>} parameters @param {AbortSignal} signal @param {Filter['parameters']} conditions */
   async function request({ partition }, parameters, signal, conditions = []) {
     const query = new URLSearchParams({ ...parameters, partition: String(partition), max_bytes: String(RESPONSE_BYTES_MAX) });
     for (const [parameter, text] of conditions) query.append(parameter, text);

@@ -1,11 +1,14 @@
 // The search of a whole topic by key, header and value: its form, its progress and its matches.
 
 import { button, h, put, say } from './dom.js';
-import { form, input, labelled, showWarnings } from './form.js';
+import { input, labelled, searchForm, showWarnings } from './form.js';
 import { clock, count, counted, start } from './format.js';
+import { members } from './json.js';
+import { keyField, keyFilter } from './key.js';
 import { preview } from './record.js';
 import { scan } from './scan.js';
 import { table } from './table.js';
+import { bytesOf, hex, parseHex } from './value.js';
 
 /** A page is full at this many matches, or at this many characters. */
 const [PAGE_RECORDS_MAX, PAGE_TEXT_MAX] = [100, 8_000_000];
@@ -14,28 +17,28 @@ const FAILURES_SHOWN_MAX = 5;
 
 /** @param {Topic} topic @param {AbortSignal} signal */
 export function search(topic, signal) {
-  const { name, partition_count: partitions } = topic;
+  const { partition_count: partitions } = topic;
   const place = h('div');
   let replaced = new AbortController();
 
   const comparison = h('select', { name: 'comparison' }, h('option', { value: 'key' }, 'Whole key'), h('option', { value: 'key_prefix' }, 'Key prefix'));
   const fields = h(
     'div.fields',
-    labelled('Key', input('key', { id: 'search' }), 'Case-sensitive.'),
+    keyField(),
     labelled('Match', comparison),
-    labelled('Header condition', input('header', { placeholder: 'kind=order' }), 'NAME=TEXT, or NAME^=PREFIX.'),
-    labelled('Value', input('value'), 'Text that the value contains. Case-sensitive.'),
+    labelled('Header condition', input('header', { placeholder: 'kind=order' }), 'NAME=TEXT, or NAME^=PREFIX. Case-sensitive.'),
+    labelled('Value', input('value'), 'Text or bytes that the value contains. Case-sensitive.'),
     labelled('JSON field', input('pointer', { placeholder: '/customer/id' }), 'If set, this field must equal the text.'),
     partitions > 1 && labelled('Partition', input('partition', { type: 'number', min: 0, max: partitions - 1, placeholder: 'all' })),
     labelled('Start', input('from', { placeholder: 'first record' }), 'An offset or a time, such as 14:30.'),
   );
-  const ask = form(
+  const ask = searchForm(
     'Search',
     async (given) => {
       const wanted = parse(given);
       replaced.abort();
       replaced = new AbortController();
-      put(place, results(name, scan(topic, wanted), AbortSignal.any([signal, replaced.signal])));
+      put(place, results(topic, scan(topic, wanted), AbortSignal.any([signal, replaced.signal])));
     },
     fields,
   );
@@ -50,22 +53,45 @@ function parse(given) {
   if (!key && !header && !value) throw new Error('Enter a key, a header condition or a value.');
   if (pointer && !value) throw new Error('Enter the value that the JSON field must have.');
 
-  /** @type {Search['filter']} */
-  const filter = [];
-  if (key) filter.push([given('comparison'), key]);
-  if (header) filter.push(['filter', header.startsWith('header:') ? header : `header:${header}`]);
-  if (value) filter.push(['filter', pointer ? `value:${pointer}=${value}` : `value*=${value}`]);
-  return { filter, from: from && start(from), partition: partition ? Number(partition) : undefined };
+  /** @type {Filter[]} */
+  const filters = [];
+  if (key) filters.push(keyFilter(key, given('comparison') === 'key_prefix'));
+  if (header) filters.push(condition(header.startsWith('header:') ? header : `header:${header}`));
+  if (value) filters.push(pointer ? condition(`value:${pointer}=${value}`) : valueFilter(value));
+  return { filters, from: from && start(from), partition: partition ? Number(partition) : undefined };
 }
 
-/** Runs a scan, and shows its progress and one page of its matches. @param {string} topic @param {ReturnType<typeof scan>} scanner @param {AbortSignal} signal */
+/** @param {string} text @returns {Filter} */
+const condition = (text) => ({ parameters: [['filter', text]] });
+
+/** Brokers search values only for text, so bytes in hexadecimal are compared here, with the value as it is shown. @param {string} typed @returns {Filter} */
+function valueFilter(typed) {
+  const wanted = parseHex(typed);
+  if (!wanted) return condition(`value*=${typed}`);
+
+  /** @param {string} record */
+  function accepts(record) {
+    const { value, value_encoding: encoding } = members(record);
+    const bytes = bytesOf(value, encoding);
+    return bytes && wanted ? hex(bytes).includes(hex(wanted)) : value.includes(typed);
+  }
+  return { parameters: [], accepts };
+}
+
+/** Runs a scan, and shows its progress and one page of its matches. @param {Topic} topic @param {ReturnType<typeof scan>} scanner @param {AbortSignal} signal */
 function results(topic, scanner, signal) {
   const page = matches(topic);
   const [bar, scanned] = [h('progress', { 'aria-label': 'Offsets scanned' }), h('span.quiet')];
   const [state, warnings] = [h('p', { role: 'status', tabindex: -1 }), h('div.warnings', { role: 'status' })];
   /** Set while the scan runs. @type {AbortController | undefined} */
   let running;
-  const toggle = button('', { onclick: () => (running ? running.abort() : run()) });
+  const toggle = button('', { onclick: stopOrContinue });
+
+  /** Returns no promise, because the button must stay usable while the scan runs. */
+  function stopOrContinue() {
+    if (running) running.abort();
+    else run();
+  }
 
   async function run() {
     running = new AbortController();
@@ -139,9 +165,9 @@ function describeFailures(failed) {
   return others ? [...texts, `${counted(others, 'more partition')} could not be searched.`] : texts;
 }
 
-/** One page of matches. A full page stays until there is a match for the next. @param {string} topic */
+/** One page of matches. A full page stays until there is a match for the next. @param {Topic} topic */
 function matches(topic) {
-  const [shown, range] = [table('Matches', ['Offset', 'Time', '*Key', '*Value'], true), h('p.quiet')];
+  const [shown, range] = [table('Matches', ['Offset', 'Time', '~Key', '~Value'], true), h('p.quiet')];
   const element = h('div.pager', { hidden: true }, shown.element, range);
   /** @type {Cell[][]} */
   let rows = [];

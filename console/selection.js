@@ -1,8 +1,9 @@
 // Selecting several dead letters, and redriving or discarding them together.
 
 import { change, get, SLOW_MS } from './api.js';
+import { confirmation } from './dialog.js';
 import { button, h, say } from './dom.js';
-import { confirmation, input } from './form.js';
+import { input } from './form.js';
 import { count, counted } from './format.js';
 
 /** The most dead letters in one request, and in a selection. */

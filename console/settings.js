@@ -1,10 +1,13 @@
 // A topic's settings, and its end.
 
-import { change } from './api.js';
+import { goAfter } from './address.js';
+import { change, look, SLOW_MS } from './api.js';
+import { dialog } from './dialog.js';
 import { button, h } from './dom.js';
-import { dialog, form, input, labelled, showWarnings } from './form.js';
+import { editor } from './editor.js';
+import { form, input, labelled } from './form.js';
+import { indented, isJson, members } from './json.js';
 import { purge } from './purge.js';
-import { valueSettings } from './validation.js';
 
 /** Name, label, and what to know of each number. */
 const FIELDS = [
@@ -20,42 +23,73 @@ const CHECKBOXES = [
   ['index_keys', 'Index keys (fast reads of a key’s history)'],
   ['unclean_election', 'Allow unclean leader election (can lose acknowledged records)'],
 ];
+/** Name, label, hint and choices. Settings leave the first choice unstated. @type {[string, string, string, string[]][]} */
+const CHOICES = [
+  ['value_format', 'Value format', 'For HTTP readers. Use bytes for Avro and Protobuf.', ['legacy', 'auto', 'json', 'text', 'bytes']],
+  ['key_format', 'Key format', 'Use bytes for binary keys.', ['auto', 'bytes']],
+  ['validation', 'Validation', 'Whether invalid values are counted or rejected.', ['off', 'report', 'enforce']],
+];
 
-/** @param {Topic} topic @param {boolean} mayManage */
-export function settings(topic, mayManage) {
-  const { name, config, partition_count: partitions } = topic;
-  /** @type {Record<string, any>} */
-  const now = { index_keys: false, unclean_election: false, ...config, partitions };
-  const fields = FIELDS.map(([field, label, hint]) => labelled(label, input(field, { type: 'number', min: 1, value: now[field], required: !hint.startsWith('Empty') }), hint));
-  const checkboxes = CHECKBOXES.map(([field, label]) => h('label.check', input(field, { type: 'checkbox', checked: now[field] }), label));
-  let groupsText = (config.retention_groups ?? []).join(', ');
-  const groups = labelled('Retention groups', input('retention_groups', { value: groupsText }), 'Comma-separated. A record is deleted once all have finished it, instead of by age.');
-  const values = valueSettings(topic);
-  const controls = [h('div.fields', ...fields, groups), ...checkboxes, ...values.controls];
-  if (!mayManage) return h('fieldset.narrow', { disabled: true }, ...controls);
-  const warnings = h('div.warnings', { role: 'status' });
-  const save = form(
-    'Save',
-    async (given) => {
-      showWarnings(warnings);
-      const all = [...FIELDS.map(([field]) => [field, Number(given(field)) || null]), ...CHECKBOXES.map(([field]) => [field, given(field) !== ''])];
-      const wanted = Object.fromEntries(all.filter(([field, value]) => value !== (now[String(field)] ?? null)));
-      const typed = given('retention_groups');
-      if (typed !== groupsText) wanted.retention_groups = typed.split(',').map((group) => group.trim()).filter(Boolean);
-      const changes = [...Object.entries(wanted).map(([field, value]) => [field, JSON.stringify(value)]), ...values.changes(given)];
-      if (!changes.length) return 'Nothing to change.';
-      const saved = await change('PATCH', `admin/topics/${name}`, `{${changes.map(([field, json]) => `"${field}":${json}`)}}`);
-      values.markSaved(given);
-      Object.assign(now, wanted);
-      groupsText = typed;
-      showWarnings(warnings, saved.warnings);
-      return 'Saved.';
-    },
-    ...controls,
-  );
+/** @param {Topic} topic @param {AbortSignal} signal @param {boolean} mayManage */
+export function settings({ name, id, config }, signal, mayManage) {
+  const path = `admin/topics/${name}`;
+
+  async function load() {
+    const described = await (await look(path, signal, undefined, SLOW_MS)).text();
+    if (JSON.parse(described).id !== id) throw new Error('The topic was deleted and recreated.');
+    return fieldValues(described);
+  }
+
+  /** @param {Record<string, string>} changes */
+  async function save(changes) {
+    const fields = Object.entries(changes).map(([field, text]) => `"${field}":${asJson(field, text)}`);
+    return (await change('PATCH', path, `{${fields.join(',')}}`)).warnings;
+  }
+
   const owner = config.owner && h('p', `Managed by ${config.owner.name ?? config.owner.uid}, which may revert your changes.`);
   const actions = h('div.row', button('Purge records…', { class: 'bad', onclick: () => purge(name) }), button('Delete the topic…', { class: 'bad', onclick: () => remove(name) }));
-  return h('div.narrow', owner, save, warnings, h('h2', 'Delete'), actions);
+  return h('div.narrow', mayManage && owner, editor(signal, { load, save, mayChange: mayManage }, ...controls()), ...(mayManage ? [h('h2', 'Delete'), actions] : []));
+}
+
+function controls() {
+  const numbers = FIELDS.map(([field, label, hint]) => labelled(label, input(field, { type: 'number', min: 1, required: !hint.startsWith('Empty') }), hint));
+  const groups = labelled('Retention groups', input('retention_groups'), 'Comma-separated. A record is deleted once all have finished it, instead of by age.');
+  const checkboxes = CHECKBOXES.map(([field, label]) => h('label.check', input(field, { type: 'checkbox' }), label));
+  const selects = CHOICES.map(([field, label, hint, choices]) => labelled(label, h('select', { name: field }, ...choices.map((choice) => h('option', choice))), hint));
+  const schema = h('textarea', { name: 'schema', rows: 6, spellcheck: 'false', placeholder: 'none' });
+  return [
+    h('div.fields', ...numbers, groups),
+    ...checkboxes,
+    h('h2', 'Keys and values'),
+    h('div.fields', ...selects),
+    labelled('JSON Schema', schema, 'A first schema turns on the value format json and enforcement.'),
+  ];
+}
+
+/** Returns a topic's settings as the fields show them. @param {string} described the topic as JSON @returns {Record<string, string>} */
+function fieldValues(described) {
+  /** @type {Topic} */
+  const { config, partition_count: partitions } = JSON.parse(described);
+  return {
+    ...Object.fromEntries(FIELDS.map(([field]) => [field, String(config[field] ?? '')])),
+    ...Object.fromEntries(CHECKBOXES.map(([field]) => [field, config[field] ? 'on' : ''])),
+    ...Object.fromEntries(CHOICES.map(([field, , , choices]) => [field, config[field] ?? choices[0]])),
+    partitions: String(partitions),
+    retention_groups: (config.retention_groups ?? []).join(', '),
+    // Parsing the schema would round its numbers.
+    schema: indented(members(members(described).config).schema ?? ''),
+  };
+}
+
+/** Returns a field's text as the JSON of its setting. @param {string} field @param {string} text */
+function asJson(field, text) {
+  if (field === 'schema') {
+    if (text.trim() && !isJson(text)) throw new Error('The schema is not valid JSON.');
+    return text.trim() || 'null';
+  }
+  if (field === 'retention_groups') return JSON.stringify(text.split(',').map((group) => group.trim()).filter(Boolean));
+  if (CHECKBOXES.some(([name]) => name === field)) return String(Boolean(text));
+  return JSON.stringify(CHOICES.some(([name]) => name === field) ? text : Number(text) || null);
 }
 
 /** @param {string} name */
@@ -64,11 +98,9 @@ function remove(name) {
     'Delete permanently',
     async (given) => {
       if (given('typed') !== name) throw new Error(`The name does not match ${name}.`);
-      await change('DELETE', `admin/topics/${name}`);
-      opened.close();
-      location.hash = '#/topics';
+      await goAfter(change('DELETE', `admin/topics/${name}`), '#/topics');
     },
     labelled(`Type ${name} to delete it with all its records`, input('typed', { required: true })),
   );
-  const opened = dialog(`Delete ${name}`, made);
+  dialog(`Delete ${name}`, made);
 }

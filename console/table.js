@@ -1,6 +1,6 @@
 // Tables that update in place, to keep selection and focus.
 
-import { button, h, put, say } from './dom.js';
+import { button, h, put, say, whileBusy } from './dom.js';
 import { count } from './format.js';
 
 /** Puts `topic-9` before `topic-10`. */
@@ -31,12 +31,12 @@ function fill(place, cell) {
   const { text, href, press, draw, label = null, kind = '' } = told(cell);
   place.className = kind;
   if (draw) return put(place, draw() ?? text);
-  if (!href && !press) return place.firstElementChild ? put(place, text) : say(place, text);
-  const control = place.querySelector(href ? 'a' : 'button') ?? (href ? h('a') : button(''));
+
+  const tag = href ? 'a' : press ? 'button' : 'bdi';
+  const control = place.querySelector(`:scope > ${tag}`) ?? (press ? button('') : h(tag));
   if (!control.parentNode) put(place, control);
   if (href) control.setAttribute('href', href);
-  // After the first click of a double click, another row can be in this place.
-  else Object.assign(control, { ariaLabel: label, onclick: (/** @type {MouseEvent} */ event) => event.detail < 2 && press?.() });
+  if (press) Object.assign(control, { ariaLabel: label, onclick: () => whileBusy(control, press) });
   say(control, text);
 }
 
@@ -52,8 +52,8 @@ export function table(caption, columns, isKeyed, onsort) {
   /** @type {Cell[][]} */
   let rows = [];
   let [sorted, sign] = [-1, 1];
-  const kinds = columns.map((column) => ({ name: column.replace(/^[#*]/, ''), class: { '#': 'number', '*': 'wide' }[column[0]] }));
-  const sorters = kinds.map((kind, at) => button(kind.name, { onclick: () => sort(at) }));
+  const kinds = columns.map((column) => ({ name: column.replace(/^[#*~]/, ''), class: { '#': 'number', '*': 'wide', '~': 'clipped' }[column[0]] }));
+  const sorters = kinds.map((kind, at) => button(kind.name, { class: 'repeatable', onclick: () => sort(at) }));
   const heads = kinds.map((kind, at) => h('th', { scope: 'col', class: kind.class }, sorters[at]));
   const body = h('tbody');
   const element = h('table', { 'aria-label': caption }, h('thead', h('tr', ...heads)), body);
@@ -69,18 +69,32 @@ export function table(caption, columns, isKeyed, onsort) {
       const line = lines.get(keys[at]) ?? h('tr', { 'data-key': keys[at] }, ...kinds.map((kind) => h('td', { 'data-name': kind.name, class: kind.class }, h('span'))));
       if (line === next) next = line.nextSibling;
       else body.insertBefore(line, next);
-      row.forEach((cell, index) => fill(line.cells[index].firstChild, cell));
+      for (const [index, cell] of row.entries()) fill(line.cells[index].firstChild, cell);
     });
+  }
+
+  /** Numbers begin with the largest. @param {number} at */
+  const firstSign = (at) => (kinds[at].class === 'number' ? -1 : 1);
+
+  /** @param {number} at @param {number} direction */
+  function setOrder(at, direction) {
+    heads[sorted]?.removeAttribute('aria-sort');
+    [sorted, sign] = [at, direction];
+    heads[at].setAttribute('aria-sort', sign < 0 ? 'descending' : 'ascending');
   }
 
   /** @param {number} at */
   function sort(at) {
-    // Numbers begin with the largest.
-    sign = sorted === at ? -sign : kinds[at].class === 'number' ? -1 : 1;
-    heads[sorted]?.removeAttribute('aria-sort');
-    heads[(sorted = at)].setAttribute('aria-sort', sign < 0 ? 'descending' : 'ascending');
-    if (onsort) onsort();
+    setOrder(at, sorted === at ? -sign : firstSign(at));
+    if (onsort) onsort((sign < 0 ? '-' : '') + kinds[at].name);
     else show();
+  }
+
+  /** @param {string} order @param {number} otherwise */
+  function orderBy(order, otherwise) {
+    const at = kinds.findIndex(({ name }) => name === order.replace(/^-/, ''));
+    if (at < 0) setOrder(otherwise, firstSign(otherwise));
+    else setOrder(at, order.startsWith('-') ? -1 : 1);
   }
 
   /** @param {boolean} isAllowed */
@@ -91,5 +105,11 @@ export function table(caption, columns, isKeyed, onsort) {
     sorted = -1;
   }
 
-  return { element, sort, allowSorting, fill: (found, start, end) => ((rows = found), show(start, end)) };
+  /** @type {Table['fill']} */
+  function fillRows(found, start, end) {
+    rows = found;
+    show(start, end);
+  }
+
+  return { element, orderBy, allowSorting, fill: fillRows };
 }

@@ -1,163 +1,197 @@
-// Records as they come, the newest first; or from an offset or a time on, in their order.
+// Records as they arrive, the newest first; or from an offset or a time on, in their order.
 
-import { every, follow, get, look } from './api.js';
+import { recall, remember } from './address.js';
+import { every } from './api.js';
 import { button, empty, h, put, say } from './dom.js';
-import { input } from './form.js';
+import { newest, onward, STEP } from './feed.js';
+import { input, remembered, report, searchForm, showWarnings } from './form.js';
 import { count, counted, rate, start } from './format.js';
-import { cells, read, whole } from './record.js';
+import { cells, visibleText, whole } from './record.js';
 
-/** Records that are kept, and their characters; records shown; those from before the page was opened. */
-const [KEPT, KEPT_TEXT, SHOWN, FORMER] = [1_000, 8_000_000, 200, 50];
-/** Records of a page, and partitions that are read for it. */
-const [PAGE, PARTITIONS] = [100, 50];
 /** People read no faster. */
 const DRAW_MS = 250;
 
 /** @param {Topic} topic @param {AbortSignal} signal @param {boolean} mayPublish */
-export function tail({ name, partition_count: partitions }, signal, mayPublish) {
-  /** @type {Read[]} */
-  let kept = [];
-  /** Where each partition goes on. @type {Map<number, number>} */
-  const next = new Map();
-  /** Whether a page is shown instead, and whether it has a next one. */
-  let [isPage, hasMore] = [false, false];
-  let [size, came, speed, isFresh] = [0, 0, 0, false];
+export function tail(topic, signal, mayPublish) {
+  const { name, partition_count: partitions } = topic;
+  /** @type {'live' | 'paused' | 'history'} */
+  let mode = 'paused';
+  /** @type {Feed} */
+  let feed = newest(topic, '');
+  /** Stops the requests of the current mode. */
   let stop = new AbortController();
-  /** @type {WeakMap<Element, Read>} */
-  const records = new WeakMap();
+  /** Why the page is not following the topic, although it should. */
+  let failure = '';
+  let [shownMax, arrived, speed, isDrawn] = [STEP, 0, 0, true];
 
-  const only = input('only', { type: 'number', min: 0, max: partitions - 1, placeholder: 'Partition', onchange: () => live(true) });
-  const from = input('from', { placeholder: 'From offset or time', size: 17 });
-  const jump = h('form.row', from, h('button', 'Go'));
-  const search = input('search', { type: 'search', id: 'search', placeholder: 'Filter loaded records', 'aria-describedby': 'scope' });
+  const only = input('partition', { type: 'number', min: 0, max: partitions - 1, placeholder: 'Partition', 'aria-label': 'Partition', onchange: changePartition });
+  const from = input('from', { placeholder: 'From offset or time', 'aria-label': 'From offset or time', size: 17, required: true });
+  const jump = searchForm('Go', (given) => showHistory(start(given('from').trim())), from);
+  const search = remembered(input('filter', { type: 'search', id: 'search', placeholder: 'Filter loaded records', 'aria-describedby': 'scope', oninput: draw }));
   const loaded = h('span');
   const scope = h('p.quiet', { id: 'scope', hidden: true }, 'This filter covers only the ', loaded, '. You can also ', h('a', { href: `#/topics/${name}/search` }, 'search the whole topic'), ' by key, header and value.');
-  const pause = button('Pause', { onclick: () => (stop.signal.aborted ? live() : hold()) });
-  const more = button('Next', { onclick: () => page(true) });
-  const [state, nothing, body] = [h('p.quiet', { role: 'status' }), h('div'), h('tbody')];
-  const heads = ['Time', 'Offset', 'Key', 'Value'].map((name) => h('th', { scope: 'col' }, name));
-  const table = h('table.tail', { 'aria-label': 'Records' }, h('thead', h('tr', ...heads)), body);
+  const toggle = button('', { onclick: () => (mode === 'live' ? pause() : goLive()) });
+  const [state, warnings, nothing, outcome] = [h('p', { role: 'status' }), h('div.warnings'), h('div'), h('output')];
+  const more = button('', { class: 'repeatable', onclick: () => report(outcome, showMore) });
+  const foot = h('div.row', { hidden: true }, more, outcome);
+  const rows = recordTable(topic, pause);
 
-  /** Keeps records, and of older ones as many as there is room for. @param {string[]} texts */
-  function keep(texts) {
-    for (const record of texts.map(read)) {
-      kept.push(record);
-      size += record.text.length;
-      next.set(record.partition, record.offset + 1);
-    }
-    let over = 0;
-    while (kept.length - over > KEPT || (size > KEPT_TEXT && kept.length - over > 1)) size -= kept[over++].text.length;
-    kept.splice(0, over);
-    isFresh ||= texts.length > 0;
+  /** Stops the current requests, and returns the signal for the next. */
+  function renewSignal() {
+    stop.abort();
+    stop = new AbortController();
+    return AbortSignal.any([signal, stop.signal]);
+  }
+
+  /** Starts over at the newest records, because any number may have arrived since the last ones. */
+  function goLive() {
+    const ended = renewSignal();
+    const live = newest(topic, only.value);
+    [mode, feed, shownMax, failure] = ['live', live, STEP, ''];
+    from.value = '';
+    remember({ from: '' });
+    for (const output of [outcome, ...jump.querySelectorAll('output')]) report(output, async () => '');
+    draw();
+
+    every(1_000, ended, async () => {
+      // A page that nobody sees reads nothing.
+      const attempt = new AbortController();
+      const stopped = AbortSignal.any([ended, attempt.signal]);
+      document.addEventListener('visibilitychange', () => attempt.abort(), { signal: stopped });
+      await live.watch(stopped, noteArrival).catch((error) => {
+        if (!stopped.aborted) failure = error.message;
+      });
+      attempt.abort();
+    });
+  }
+
+  /** @param {number} [records] */
+  function noteArrival(records) {
+    isDrawn = false;
+    if (records === undefined) return;
+    arrived += records;
+    failure = '';
+  }
+
+  function pause() {
+    if (mode !== 'live') return;
+    stop.abort();
+    mode = 'paused';
+    describe();
+  }
+
+  /** @param {string} begin */
+  async function showHistory(begin) {
+    pause();
+    feed = await onward(topic, only.value, begin, renewSignal());
+    [mode, shownMax] = ['history', Infinity];
+    draw();
+  }
+
+  async function showMore() {
+    pause();
+    if (matching().length <= shownMax || mode === 'history') await feed.more(renewSignal());
+    shownMax += STEP;
+    draw();
+  }
+
+  function changePartition() {
+    if (!only.reportValidity()) return;
+    if (mode === 'history' && from.value) jump.requestSubmit();
+    else goLive();
+  }
+
+  function matching() {
+    const wanted = search.value.toLowerCase();
+    return wanted ? feed.records.filter((record) => visibleText(record).includes(wanted)) : feed.records;
   }
 
   function draw() {
-    isFresh = false;
-    const wanted = search.value.toLowerCase();
-    const fits = wanted ? kept.filter(({ text }) => text.toLowerCase().includes(wanted)) : kept;
-    const shown = fits.slice(-SHOWN).sort((one, other) => (one.at - other.at || one.offset - other.offset) * (isPage ? 1 : -1));
+    isDrawn = true;
+    const found = matching();
+    const direction = mode === 'history' ? 1 : -1;
+    rows.fill(found.slice(-shownMax).sort((one, other) => (one.at - other.at || one.offset - other.offset) * direction));
+
+    scope.hidden = !search.value;
+    say(loaded, counted(feed.records.length, 'loaded record'));
+    const explanation = !found.length && feed.isLoaded && explainEmpty();
+    if (nothing.textContent !== (explanation ? explanation.textContent : '')) put(nothing, explanation);
+    showWarnings(warnings, feed.warning ? [feed.warning] : []);
+    foot.hidden = !feed.hasMore() && found.length <= shownMax;
+    say(more, mode === 'history' ? 'Next' : 'Show older');
+    describe();
+  }
+
+  function explainEmpty() {
+    if (search.value) return empty(`No loaded record matches “${search.value}”.`);
+    if (feed.warning || feed.hasMore()) return empty('No records loaded so far.');
+    if (mode === 'history') return empty('No records from this start on.');
+    if (only.value) return empty(`Partition ${only.value} has no records.`);
+    if (topic.partitions.some(({ log_start: first }) => first)) return empty('Retention or a purge has deleted all records.');
+    return mayPublish ? empty('No records yet. Publish one here, or in a terminal:', `echo hello | pubsub publish ${name}`) : empty('No records yet.');
+  }
+
+  function describe() {
+    const isBroken = mode === 'live' && failure;
+    const what = { live: feed.isLoaded ? 'Live, newest first' : 'Connecting…', paused: 'Paused', history: 'History, oldest first' }[mode];
+    const parts = [what, mode === 'live' && speed >= 0.1 && `${rate(speed)} records/s`, !foot.hidden && `${count(rows.count())} shown, more below`];
+    state.className = isBroken ? 'bad' : 'quiet';
+    say(state, isBroken ? `Not live, reconnecting: ${failure}` : parts.filter(Boolean).join(' · '));
+    say(toggle, { live: 'Pause', paused: 'Resume', history: 'Back to live' }[mode]);
+  }
+
+  every(DRAW_MS, signal, async () => {
+    speed += (arrived * (1_000 / DRAW_MS) - speed) / 8;
+    arrived = 0;
+    if (mode !== 'live') return;
+    if (isDrawn) describe();
+    else draw();
+  });
+
+  if (partitions > 1) remembered(only);
+  jump.className = 'inline';
+  // With a start in the address, the form submits itself.
+  if (recall('from')) draw();
+  else goLive();
+  return h('section', h('div.row', toggle, partitions > 1 && only, jump, search), state, warnings, scope, rows.element, nothing, foot);
+}
+
+/** A table of records, whose rows are reused, and open to show the whole record. @param {Topic} topic @param {() => void} onopen */
+function recordTable(topic, onopen) {
+  const heads = ['Time', 'Offset', 'Key', 'Value'].map((name) => h('th', { scope: 'col' }, name));
+  const body = h('tbody');
+  const element = h('table.tail', { 'aria-label': 'Records', hidden: true }, h('thead', h('tr', ...heads)), body);
+  /** @type {Map<Element, Read>} */
+  const records = new Map();
+
+  /** @param {Read[]} shown */
+  function fill(shown) {
     for (const opened of body.querySelectorAll('.opened')) opened.remove();
     while (body.rows.length > shown.length) body.deleteRow(-1);
     while (body.rows.length < shown.length) body.append(h('tr', { tabindex: 0 }, ...heads.map(() => h('td'))));
-    shown.forEach((record, at) => {
-      records.set(body.rows[at], record);
-      cells(record).forEach((text, index) => say(body.rows[at].cells[index], text));
-    });
-    table.hidden = !shown.length;
-    scope.hidden = !wanted;
-    say(loaded, counted(kept.length, 'loaded record'));
-    const none = () => (isPage || wanted ? empty('No matching records.') : mayPublish ? empty('No records yet. Publish one here, or in a terminal:', `echo hello | pubsub publish ${name}`) : empty('No records yet.'));
-    put(nothing, !shown.length && none());
-  }
 
-  function tell() {
-    const isLive = !stop.signal.aborted;
-    const what = isPage ? 'History, oldest first' : isLive ? 'Live, newest first' : 'Paused';
-    say(state, what + (isLive && speed >= 0.1 ? ` · ${rate(speed)} records/s` : '') + (kept.length > SHOWN ? ` · ${SHOWN} of ${count(kept.length)} loaded` : ''));
-    say(pause, isLive ? 'Pause' : isPage ? 'Back to live' : 'Resume');
-    more.hidden = !isPage || !hasMore;
-  }
-
-  function hold() {
-    stop.abort();
-    tell();
-  }
-
-  /** Returns the event to go on behind: nobody would see what is long past. */
-  async function place() {
-    /** @type {Topic} */
-    const { id: topic, partitions: all } = await get(`admin/topics/${name}?ends=true`, signal);
-    const ends = all.slice(0, 500).flatMap(({ id, high_watermark: end, log_start: first = 0 }) => (end === undefined ? [] : `${id}:${Math.max(next.get(id) ?? 0, end - Math.ceil(FORMER / all.length), first) - 1}`));
-    // What follows says which topic is meant, and that partitions which are left out are not new.
-    return ends.length ? `${ends}@${topic.slice(-8)}.${all.length}` : '';
-  }
-
-  /** Follows the topic. */
-  function live(isNew = isPage) {
-    stop.abort();
-    stop = new AbortController();
-    if (isNew) {
-      [kept, size, isPage] = [[], 0, false];
-      next.clear();
+    records.clear();
+    for (const [at, record] of shown.entries()) {
+      const row = body.rows[at];
+      records.set(row, record);
+      for (const [index, text] of cells(record).entries()) say(row.cells[index], text);
     }
-    draw();
-    tell();
-    const ended = AbortSignal.any([signal, stop.signal]);
-    every(1_000, ended, async () => {
-      // A page that nobody sees reads nothing.
-      const hidden = new AbortController();
-      document.addEventListener('visibilitychange', () => hidden.abort(), { signal: ended, once: true });
-      const path = `topics/${name}/stream?from=latest${only.value && `&partition=${only.value}`}`;
-      for await (const texts of follow(path, 'record', await place(), AbortSignal.any([ended, hidden.signal]))) {
-        if (kept.length) came += texts.length;
-        keep(texts.slice(-KEPT));
-      }
-    });
+    element.hidden = !shown.length;
+    // The time of a record from another day has its date.
+    element.classList.toggle('dated', shown.some((record) => /^\D/.test(cells(record)[0])));
   }
 
-  /** Shows records from somewhere on. @param {boolean} [isNext] */
-  async function page(isNext) {
-    try {
-      const all = only.value ? [Number(only.value)] : Array.from({ length: partitions }, (_, at) => at);
-      if (all.length > PARTITIONS) throw new Error('Choose a partition first.');
-      const begin = isNext ? '' : start(from.value.trim());
-      const each = Math.ceil(PAGE / all.length);
-      const found = all.map(async (at) => {
-        const path = `topics/${name}/records?partition=${at}&from=${begin || (next.get(at) ?? 'latest')}&max_records=${each}`;
-        return (await (await look(path, signal, { accept: 'application/x-ndjson' })).text()).split('\n').filter(Boolean);
-      });
-      const texts = await Promise.all(found);
-      [kept, size, isPage, hasMore] = [[], 0, true, texts.some((some) => some.length === each)];
-      if (!isNext) next.clear();
-      keep(texts.flat());
-      hold();
-      draw();
-    } catch (error) {
-      say(state, /** @type {Error} */ (error).message);
-    }
-  }
-
-  /** Shows a record whole, or hides it. @param {Event} event */
+  /** @param {Event} event */
   function toggle({ target }) {
     const row = /** @type {Element} */ (target).closest('tr');
     const record = row && records.get(row);
     if (!record) return;
-    if (!isPage) hold();
+    onopen();
     if (row.nextElementSibling?.className === 'opened') row.nextElementSibling.remove();
-    else row.after(h('tr.opened', h('td', { colspan: 4 }, whole(record, name))));
+    else row.after(h('tr.opened', h('td', { colspan: 4 }, whole(record, topic))));
   }
 
-  search.addEventListener('input', draw);
-  jump.addEventListener('submit', (event) => (event.preventDefault(), page()));
-  body.addEventListener('click', toggle);
+  body.addEventListener('click', (event) => event.detail < 2 && toggle(event));
   body.addEventListener('keydown', (event) => event.key === 'Enter' && toggle(event));
-  every(DRAW_MS, signal, async () => {
-    speed += (came * (1_000 / DRAW_MS) - speed) / 8;
-    came = 0;
-    if (stop.signal.aborted) return;
-    tell();
-    if (isFresh) draw();
-  });
-  live(true);
-  return h('section', h('div.row', pause, partitions > 1 && only, jump, search), state, scope, table, nothing, more);
+  return { element, fill, count: () => records.size };
 }

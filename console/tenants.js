@@ -1,7 +1,7 @@
 // Each tenant's usage beside its quotas. Brokers return only the tenants that the caller may see.
 
 import { get } from './api.js';
-import { empty } from './dom.js';
+import { empty, put, title } from './dom.js';
 import { bytes, count } from './format.js';
 import { list } from './list.js';
 
@@ -23,16 +23,21 @@ function row({ name, prefix, quotas, usage }) {
   const cells = QUOTAS.map(([field, , format]) => {
     const [used, quota] = [usage[field] ?? 0, quotas[field]];
     if (quota === undefined) return { text: format(used), sort: used };
-    return { text: `${format(used)} of ${format(quota)}`, sort: used, kind: used >= quota ? 'bad' : used > 0.9 * quota ? 'warn' : '' };
+    const state = used >= quota ? 'bad' : used > 0.9 * quota ? 'warn' : '';
+    return { text: `${format(used)} of ${format(quota)}`, sort: used, kind: `wraps ${state}` };
   });
   return [name, prefix, ...cells];
 }
 
 /** @type {View} */
-export const tenants = (main, signal) =>
-  list(main, signal, {
-    title: 'Tenants',
-    columns: ['Tenant', 'Prefix', ...QUOTAS.map(([, column]) => column)],
-    none: (text) => (text ? empty(`No tenant matches “${text}”.`) : empty('No tenants to show. Administrators create them with:', 'pubsub tenant set NAME')),
-    load: async () => ({ rows: (await get('admin/tenants', signal)).map(row) }),
+export function tenants(main, signal) {
+  const all = list(signal, {
+    caption: 'Tenants',
+    noun: 'tenant',
+    columns: ['*Tenant', '*Prefix', ...QUOTAS.map(([, column]) => column)],
+    none: () => empty('No tenants to show. Administrators create them with:', 'pubsub tenant set NAME'),
+    row,
+    load: async () => ({ entries: await get('admin/tenants', signal) }),
   });
+  put(main, title('Tenants'), all);
+}

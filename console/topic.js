@@ -1,6 +1,8 @@
 // One topic: its records, search, delayed records, keys, partitions, groups and settings.
 
-import { every, get, permitted } from './api.js';
+import { describePermissions } from './access.js';
+import { get, permitted, SLOW_MS, segment } from './api.js';
+import { healthy, isDown, lacksController } from './cluster.js';
 import { delayed } from './delayed.js';
 import { empty, h, put, say, title } from './dom.js';
 import { showWarnings } from './form.js';
@@ -11,80 +13,127 @@ import { lookup } from './lookup.js';
 import { describeMode, mirrorProblem, whyReadOnly } from './mirror.js';
 import { publisher } from './publish.js';
 import { read, whole } from './record.js';
+import { resource } from './resource.js';
 import { search } from './search.js';
 import { settings } from './settings.js';
 import { recordAt } from './share.js';
 import { table } from './table.js';
 import { tail } from './tail.js';
 
-/** Counts offsets; compaction leaves fewer records. @param {Topic} topic */
-const span = ({ partitions }) => partitions.reduce((sum, { high_watermark: end = NaN, log_start: first = 0 }) => sum + end - first, 0);
+/** @typedef {{ topic: Topic, may: Permitted }} TopicPage */
+/** @typedef {{ element: HTMLElement, show?: (topic: Topic) => void }} Tab */
 
 /** @type {View} */
 export function topic(main, signal, [name, tab = '', partition, offset]) {
-  const [about, warnings, body] = [h('p.quiet'), h('div.warnings'), h('div')];
-  const tabs = h('nav.tabs', { 'aria-label': name });
-  put(main, title(name), about, warnings, tabs, body);
-  /** @type {((seen: Topic) => void) | undefined} */
-  let show;
-  every(3_000, signal, async () => {
-    /** @type {Topic} */
-    const seen = await get(`admin/topics/${name}?ends=true`, signal).catch((error) => {
-      // The name comes from a link, which must not be able to add a command of its own.
-      if (error.status === 404) put(body, empty('Topic not found. To create it:', `pubsub topic create ${/^[\w.-]+$/.test(name) ? name : 'NAME'}`));
-      if (error.status === 403) put(body, empty(error.message));
-      throw error;
-    });
-    const size = `${counted(seen.partition_count, 'partition')}, each on ${counted(seen.replication_factor, 'broker')} · ${counted(span(seen), 'offset')}`;
-    say(about, [size, describeMode(seen.mirror)].filter(Boolean).join(' · '));
-    showWarnings(warnings, [mirrorProblem(seen.mirror)].filter(Boolean));
-    if (!show) {
-      const may = await permitted({ topic: name }, signal);
-      const offered = Object.entries({ '': may.read || may.publish, search: may.read, delayed: may.read, keys: may.read && (seen.config.compact || seen.config.index_keys), partitions: true, groups: true, settings: true }).flatMap(([to, is]) => (is ? to : []));
-      const chosen = offered.includes(tab) ? tab : offered[0];
-      put(tabs, ...offered.map((to) => h('a', { href: `#/topics/${name}/${to}`, 'aria-current': to === chosen && 'page' }, to || 'records')));
-      show = chosen === 'partitions' ? partitions(body) : () => {};
-      if (chosen === 'search') put(body, search(seen, signal));
-      if (chosen === 'delayed') put(body, delayed(seen, signal, may));
-      if (chosen === 'keys') put(body, seen.config.compact ? lookup(seen, signal) : keyHistory(seen, signal));
-      if (chosen === 'groups') groupsOf(body, signal, name);
-      if (chosen === 'settings') put(body, settings(seen, may.manage));
-      const records = () => (may.read ? tail(seen, signal, may.publish && !whyReadOnly(seen.mirror)) : empty('You may publish to this topic, but not read it.'));
-      if (tab === 'record' && may.read) linked(body, name, { partition, offset }, signal);
-      else if (!chosen) {
-        const publishing = may.publish ? publisher(seen) : null;
-        put(body, publishing ? h('div.two', records(), publishing.element) : records());
-        if (publishing) show = publishing.show;
-      }
-    }
-    show(seen);
-  });
-}
+  let firstId = '';
 
-/** Shows the record that a link names. @param {HTMLElement} body @param {string} name @param {Record<string, string>} place @param {AbortSignal} signal */
-async function linked(body, name, place, signal) {
-  try {
-    const record = read(await recordAt(name, place, signal));
-    put(body, h('h2', `Record ${record.partition}:${record.offset}`), h('div.found', whole(record, name)));
-  } catch (error) {
-    put(body, empty(/** @type {Error} */ (error).message));
+  async function load() {
+    const [topic, may] = await Promise.all([get(`admin/topics/${segment(name)}?ends=true`, signal, SLOW_MS), permitted({ topic: name }, signal)]);
+    return /** @type {TopicPage} */ ({ topic, may });
   }
+
+  /** The settings tab follows changes itself, and must keep the outcome of its own. @param {TopicPage} page */
+  const identity = ({ topic, may }) => [topic.id, may, tab !== 'settings' && [topic.partition_count, topic.config.compact, topic.config.index_keys]];
+
+  /** @param {HTMLElement} place @param {TopicPage} page @param {AbortSignal} signal */
+  function open(place, page, signal) {
+    firstId ||= page.topic.id;
+    const recreated = page.topic.id !== firstId && 'This topic was deleted and recreated while the page was open. The page shows the new one.';
+    const offered = tabsOf(page);
+    const chosen = offered.includes(tab) ? tab : offered[0];
+    const content = tab === 'record' && page.may.read ? linked(page.topic, { partition, offset }, signal) : openTab(chosen, page, signal);
+    const [about, warnings, tabs] = [h('p.quiet'), h('div.warnings'), h('nav.tabs', { 'aria-label': name })];
+    put(place, about, warnings, tabs, content.element);
+
+    return (/** @type {TopicPage} */ now) => {
+      say(about, describe(now));
+      showWarnings(warnings, [recreated, availability(now.topic), mirrorProblem(now.topic.mirror)].filter((text) => text !== false).filter(Boolean));
+      const links = tabsOf(now).map((to) => h('a', { href: `#/topics/${name}/${to}`, 'aria-current': to === chosen && 'page' }, to || 'records'));
+      if (links.length !== tabs.children.length) put(tabs, ...links);
+      content.show?.(now.topic);
+    };
+  }
+
+  // The name comes from a link, which must not be able to add a command of its own.
+  const notFound = () => empty('Topic not found. To create it:', `pubsub topic create ${/^[\w.-]+$/.test(name) ? name : 'NAME'}`);
+  put(main, title(name), resource(signal, { refreshMs: 3_000, load, identity, open, notFound }));
 }
 
-/** @param {HTMLElement} body @returns {(seen: Topic) => void} */
-function partitions(body) {
-  const shown = table('Partitions', ['Partition', 'Leader', 'In sync', 'Replicas', '#First offset', '#Next offset', '#Offsets']);
-  put(body, shown.element);
-  return ({ partitions }) => {
-    const rows = partitions.map(({ id, leader, isr, replicas, adding, log_start: first = NaN, high_watermark: next = NaN }) => [
-      id,
-      leader === null ? { text: 'none', kind: 'bad' } : `Broker ${leader}`,
-      { text: isr.join(', '), kind: isr.length < replicas.length ? 'warn' : '' },
-      replicas.join(', ') + (adding ? `, adding ${adding.join(', ')}` : ''),
-      first,
-      next,
-      next - first,
-    ]);
-    shown.fill(rows);
-  };
+/** @param {TopicPage} page */
+function describe({ topic, may }) {
+  // These are offsets, because compaction leaves fewer records.
+  const span = topic.partitions.reduce((sum, { high_watermark: end = NaN, log_start: first = 0 }) => sum + end - first, 0);
+  const parts = [
+    `${counted(topic.partition_count, 'partition')}, each on ${counted(topic.replication_factor, 'broker')}`,
+    Number.isNaN(span) ? 'size unknown' : counted(span, 'offset'),
+    topic.config.compact && 'compacted',
+    describeMode(topic.mirror),
+    describePermissions(may),
+  ];
+  return parts.filter(Boolean).join(' · ');
+}
+
+/** @param {TopicPage} page */
+function tabsOf({ topic: { config }, may }) {
+  const tabs = { '': may.read || may.publish, search: may.read, delayed: may.read, keys: may.read && (config.compact || config.index_keys), partitions: true, groups: true, settings: true };
+  return Object.entries(tabs).flatMap(([name, isOffered]) => (isOffered ? name : []));
+}
+
+/** @param {string} name @param {TopicPage} page @param {AbortSignal} signal @returns {Tab} */
+function openTab(name, { topic, may }, signal) {
+  if (name === 'search') return { element: search(topic, signal) };
+  if (name === 'delayed') return { element: delayed(topic, signal, may) };
+  if (name === 'keys') return { element: topic.config.compact ? lookup(topic, signal) : keyHistory(topic, signal) };
+  if (name === 'partitions') return partitions();
+  if (name === 'groups') return { element: groupsOf(topic.name, signal) };
+  if (name === 'settings') return { element: settings(topic, signal, may.manage) };
+
+  const records = may.read ? tail(topic, signal, may.publish && !whyReadOnly(topic.mirror)) : empty('You may publish to this topic, but not read it.');
+  if (!may.publish) return { element: records };
+  const { element, show } = publisher(topic);
+  return { element: h('div.two', records, element), show };
+}
+
+/** Shows the record that a link names. @param {Topic} topic @param {Record<string, string>} place @param {AbortSignal} signal @returns {Tab} */
+function linked(topic, place, signal) {
+  const element = h('div');
+  recordAt(topic, place, signal).then(
+    (text) => {
+      const record = read(text);
+      put(element, h('h2', `Record ${record.partition}:${record.offset}`), h('div.found', whole(record, topic)));
+    },
+    (error) => put(element, empty(error.message)),
+  );
+  return { element };
+}
+
+/** Returns a partition's state. The metadata can still name brokers that are down. @param {Partition} partition @param {Topic} topic @returns {Told} */
+function stateOf({ leader, isr, replicas, high_watermark: end }, { config, alive_brokers: alive }) {
+  if (leader === null) return { text: 'no leader', kind: 'bad' };
+  if (end === undefined || isDown(leader)) return { text: 'leader not responding', kind: 'bad' };
+
+  const inSync = isr.filter((id) => alive.includes(id) && !isDown(id)).length;
+  if (inSync < Math.min(config.min_isr, replicas.length)) return { text: 'too few replicas for writes', kind: 'bad' };
+  return inSync < replicas.length ? { text: 'under-replicated', kind: 'warn' } : healthy('in sync');
+}
+
+/** @param {Topic} topic */
+function availability(topic) {
+  const failing = topic.partitions.filter((partition) => stateOf(partition, topic).kind === 'bad').length;
+  return failing ? `${lacksController() ? 'At least ' : ''}${failing} of ${counted(topic.partition_count, 'partition')} cannot accept writes.` : '';
+}
+
+/** @returns {Tab} */
+function partitions() {
+  const shown = table('Partitions', ['Partition', 'Leader', 'In sync', 'Replicas', '#First offset', '#Next offset', '#Offsets', 'State']);
+
+  /** @param {Partition} partition @param {Topic} topic @returns {Cell[]} */
+  function row(partition, topic) {
+    const { id, leader, isr, replicas, adding, log_start: first = NaN, high_watermark: next = NaN } = partition;
+    const inSync = isr.filter((broker) => topic.alive_brokers.includes(broker) && !isDown(broker));
+    const placement = replicas.join(', ') + (adding ? `, adding ${adding.join(', ')}` : '');
+    return [id, leader === null ? 'none' : `Broker ${leader}`, inSync.join(', '), placement, first, next, next - first, stateOf(partition, topic)];
+  }
+
+  return { element: shown.element, show: (topic) => shown.fill(topic.partitions.map((partition) => row(partition, topic))) };
 }

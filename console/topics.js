@@ -1,18 +1,23 @@
 // The topics: there may be ten thousand.
 
+import { goAfter } from './address.js';
 import { change, get, SLOW_MS } from './api.js';
-import { watch } from './cluster.js';
-import { button, empty } from './dom.js';
-import { dialog, form, input, labelled } from './form.js';
+import { healthy, lacksController, rejectsWrites, watch } from './cluster.js';
+import { dialog } from './dialog.js';
+import { button, empty, h, put, title } from './dom.js';
+import { form, input, labelled } from './form.js';
 import { bytes, count } from './format.js';
 import { INCOMPLETE } from './groups.js';
 import { list } from './list.js';
 import { describeMode, mirrorProblem } from './mirror.js';
 
 /** @param {TopicRow} topic @returns {Told} */
-function replication({ without_leader: lost, under_replicated: behind }) {
-  if (lost) return { text: `${lost} without leader`, kind: 'bad' };
-  return behind ? { text: `${behind} under-replicated`, kind: 'warn' } : { text: 'in sync', kind: 'good' };
+function replication({ name, without_leader: lost, under_replicated: behind, offsets }) {
+  // Without a controller, the counts leave out the partitions of failed brokers.
+  if (lost) return { text: `${lacksController() ? 'at least ' : ''}${lost} without leader`, kind: 'bad' };
+  if (offsets === null) return { text: 'leader not responding', kind: 'bad' };
+  if (rejectsWrites(name)) return { text: 'rejects writes', kind: 'bad' };
+  return behind ? { text: `${behind} under-replicated`, kind: 'warn' } : healthy('in sync');
 }
 
 /** @param {TopicRow} topic @returns {Told} */
@@ -40,42 +45,54 @@ function row(topic, hasAllGroups) {
 
 /** @type {View} */
 export function topics(main, signal) {
-  const action = button('Create a topic', { class: 'main', onclick: () => create(!may?.monitor) });
+  const action = button('Create a topic', { class: 'main', onclick: () => create(!may?.monitor, signal) });
   /** @type {Permitted | null} */
   let may = null;
   watch(signal, (seen) => {
     may = seen.may;
     action.hidden = !may?.create;
   });
-  list(main, signal, {
-    title: 'Topics',
-    columns: ['Topic', '#Partitions', '#Replicas', '#Offsets', '#Size', 'Groups', 'State'],
-    action,
-    none: (text) => (text ? empty(`No topic matches “${text}”.`) : may?.administer ? empty('No topics yet. Create one here, or in a terminal:', 'pubsub topic create orders') : empty('No topics to show.')),
+
+  let hasAllGroups = true;
+  const all = list(signal, {
+    caption: 'Topics',
+    noun: 'topic',
+    columns: ['*Topic', '#Partitions', '#Replicas', '#Offsets', '#Size', '*Groups', '*State'],
+    none: () => (may?.administer ? empty('No topics yet. Create one here, or in a terminal:', 'pubsub topic create orders') : empty('No topics to show.')),
+    row: (/** @type {TopicRow} */ topic) => row(topic, hasAllGroups),
     load: async () => {
       /** @type {{ topics: TopicRow[], groups_complete: boolean }} */
       const found = await get('ui/topics', signal, SLOW_MS);
-      return { rows: found.topics.map((topic) => row(topic, found.groups_complete)), warning: found.groups_complete ? '' : INCOMPLETE };
+      hasAllGroups = found.groups_complete;
+      return { entries: found.topics, warning: hasAllGroups ? '' : INCOMPLETE };
     },
   });
+  put(main, title('Topics', action), all);
 }
 
-/** @param {boolean} isTeam whether brokers list only the user's own tenants, whose prefix the name then needs */
-async function create(isTeam) {
+/** @param {boolean} isTeam whether brokers list only the user's own tenants, whose prefix the name then needs @param {AbortSignal} signal */
+async function create(isTeam, signal) {
   /** @type {Tenant[]} */
-  const tenants = isTeam ? await get('admin/tenants').catch(() => []) : [];
+  const tenants = isTeam ? await get('admin/tenants', signal).catch(() => []) : [];
+  if (signal.aborted) return;
+
+  /** @param {{ name: string } & Record<string, unknown>} topic */
+  async function send(topic) {
+    const { created } = await change('POST', 'admin/topics?wait=ready', topic);
+    if (!created) throw new Error(`${topic.name} already exists.`);
+  }
+
   const made = form(
     'Create',
-    async (given) => {
+    (given) => {
       const [name, rf] = [given('name').trim(), Number(given('rf'))];
-      const { created } = await change('POST', 'admin/topics?wait=ready', { name, partitions: Number(given('partitions')), ...(rf && { rf }) });
-      if (!created) return `${name} already exists.`;
-      opened.close();
-      location.hash = `#/topics/${name}`;
+      const topic = { name, partitions: Number(given('partitions')), ...(rf && { rf }), ...(given('compact') && { compact: true }) };
+      return goAfter(send(topic), `#/topics/${name}`);
     },
     labelled('Name', input('name', { required: true, value: tenants[0]?.prefix })),
-    labelled('Partitions', input('partitions', { type: 'number', min: 1, max: 1_000, value: 1 })),
+    labelled('Partitions', input('partitions', { type: 'number', min: 1, max: 1_000, value: 1, required: true })),
     labelled('Replication factor', input('rf', { type: 'number', min: 1, max: 9, placeholder: 3 }), 'Empty: 3, or the broker count if lower.'),
+    h('label.check', input('compact', { type: 'checkbox' }), 'Compacted: keep only the newest record of each key'),
   );
-  const opened = dialog('Create a topic', made);
+  dialog('Create a topic', made);
 }

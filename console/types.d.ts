@@ -20,17 +20,18 @@ type Cell = string | number | null | undefined | Node | Told;
 type MakeElement = <Tag extends keyof HTMLElementTagNameMap>(tag: Tag | `${Tag}.${string}`, ...parts: (Properties | Child)[]) => HTMLElementTagNameMap[Tag];
 
 /**
- * Makes a table that sorts by the head that is pressed. Names of columns of numbers begin with `#`, and those of long texts with `*`.
+ * Makes a table that sorts by the head that is pressed. A column's name begins with `#` for numbers, `*` for texts
+ * that wrap, and `~` for texts that are clipped to one line. Other columns never wrap, so their texts must be short.
  * In a keyed table, a first cell that is a string or has a `key` identifies its row, which keeps the focus when other rows come and go.
- * If `onsort` is given, it must fill the table again after the order has changed.
+ * If `onsort` is given, it gets the new order, such as `-Size`, and must fill the table again.
  */
-type MakeTable = (caption: string, columns: string[], isKeyed?: boolean, onsort?: () => void) => Table;
+type MakeTable = (caption: string, columns: string[], isKeyed?: boolean, onsort?: (order: string) => void) => Table;
 type Table = {
   element: HTMLTableElement;
   /** Sorts all rows, and shows those from `start` up to `end`. */
   fill: (rows: Cell[][], start?: number, end?: number) => void;
-  /** Sorts by a column, as pressing its head does. */
-  sort: (column: number) => void;
+  /** Sets an order that `onsort` got. If there is no such column, it sorts by `otherwise`. */
+  orderBy: (order: string, otherwise: number) => void;
   allowSorting: (isAllowed: boolean) => void;
 };
 
@@ -38,22 +39,51 @@ type Table = {
  * Makes a form. `press` is what its button says, which can't be pressed again while it works. `work` reads fields by their names,
  * and returns what to say.
  */
-type MakeForm = (press: string, work: (given: (name: string) => string) => Promise<string | void>, ...fields: Child[]) => HTMLFormElement;
+type MakeForm = (press: string, work: (given: (name: string) => string) => Outcome, ...fields: Child[]) => HTMLFormElement;
 
-/** A view of many things, shown a page at a time and searched by their first cell. */
-type Listed = {
-  title: string;
-  /** A tab of another view has no heading. */
-  isTab?: boolean;
+/** What to tell the user after some work, if anything. */
+type Outcome = Promise<string | void>;
+type Control = HTMLInputElement | HTMLSelectElement | HTMLTextAreaElement;
+
+/** Settings, as the texts of their fields by name. */
+type Editable = {
+  load: () => Promise<Record<string, string>>;
+  /** Returns the broker's warnings. */
+  save: (changes: Record<string, string>) => Promise<string[] | undefined>;
+  mayChange: boolean;
+};
+
+/** What the page of one topic or group shows. */
+type Resource<T> = {
+  refreshMs: number;
+  load: () => Promise<T>;
+  /** The page is opened again whenever this changes. */
+  identity: (seen: T) => unknown;
+  /** Fills `place` until `signal` aborts, and returns the function that updates it. */
+  open: (place: HTMLElement, seen: T, signal: AbortSignal) => (seen: T) => void;
+  notFound: () => HTMLElement;
+};
+
+/** A view of many things, shown a page at a time and filtered by their visible text. */
+type Listed<T> = {
+  caption: string;
+  /** What one entry is called. */
+  noun: string;
   columns: string[];
   /** The column that sorts the list until the user chooses another. Default: the first. */
   sortedBy?: number;
-  action?: Node;
-  /** Returns all rows, and a warning if they are incomplete. */
-  load: () => Promise<{ rows: Cell[][]; warning?: string }>;
-  /** What to say if there is nothing. */
-  none: (search: string) => Node;
+  load: () => Promise<Loaded<T>>;
+  row: (entry: T) => Cell[];
+  /** What to show if there are no entries at all. */
+  none: () => Node;
 };
+/** `warning` says that entries may be missing. `pauseMs` replaces the time until the next refresh. */
+type Loaded<T> = { entries: T[]; warning?: string; pauseMs?: number };
+
+/** Query parameters for brokers. `accepts` gets each record's text, and checks what brokers cannot. */
+type Filter = { parameters: string[][]; accepts?: (text: string) => boolean };
+/** `none` is what an empty result means with this filter. */
+type PagedQuery = Filter & { path: string; none: string };
 
 /** A list that brokers page with `limit` and `after`. */
 type Paged = {
@@ -61,13 +91,13 @@ type Paged = {
   columns: string[];
   /** Whether the pages are those of a history, which lead from the newest record back. */
   isBackward?: boolean;
-  /** Returns the path with its query. */
-  path: () => string;
+  query: () => PagedQuery;
   /** The response's field that holds the entries. */
   member: string;
+  /** Loads what else the rows of a page need. */
+  prepare?: (entries: any[]) => Promise<void>;
   /** Gets each entry parsed, and as the text that the broker sent. */
   row: (entry: any, text: string) => Cell[];
-  none: string;
   /** Describes the response's `count`. */
   total?: (count: number) => string;
   /** Without it, the list is loaded only on request. */
@@ -86,8 +116,9 @@ type Change = (method: string, path: string, body?: string | object) => Promise<
 /** Does something every so many milliseconds until it is to stop, while the page is seen. */
 type Every = (ms: number, signal: AbortSignal, work: () => Promise<unknown>) => Promise<void>;
 
-/** Follows a stream behind the event `last` until it ends. Gives the data of one kind of event, many at a time. */
-type Follow = (path: string, kind: string, last: string, signal: AbortSignal) => AsyncGenerator<string[]>;
+/** Follows a stream behind the event `last` until it ends. Gives many events at a time. */
+type Follow = (path: string, last: string, signal: AbortSignal) => AsyncGenerator<StreamEvent[]>;
+type StreamEvent = { kind: string; id: string; data: string };
 
 type Troubled = { count: number; first: string[] };
 type Load = {
@@ -104,6 +135,7 @@ type Broker = {
   api_base: string;
   state: string;
   controller: boolean;
+  voter: boolean;
   leads: number;
   holds: number;
   gossip: string | null;
@@ -115,6 +147,7 @@ type Health = {
   partitions_without_leader: Troubled;
   partitions_below_min_isr: Troubled;
   partitions_with_replicas_behind: Troubled;
+  partitions_without_disk_space?: Troubled;
   warnings?: string[];
 };
 type Overview = {
@@ -130,6 +163,7 @@ type Overview = {
 /** What the user may do. `read`, `publish` and `manage` apply to the topic or group that was asked about. */
 type Permitted = { subject: string | null } & Record<'administer' | 'monitor' | 'create' | 'read' | 'publish' | 'manage', boolean>;
 
+type Session = { subject: string | null; administrator: boolean; grants?: string[]; tenants?: string[]; user_groups?: string[] };
 type Principals = { service_accounts?: string[]; tokens?: { sha256: string }[]; users?: string[]; user_groups?: string[] };
 type Grant = Principals & { scram_users?: { name: string }[]; certificates?: string[]; topics?: string[]; groups?: string[]; allow: string[] };
 type Quota = 'stored_bytes' | 'partitions' | 'publish_bytes_per_second' | 'read_bytes_per_second' | 'connections' | 'groups';
@@ -139,6 +173,9 @@ type Seen = {
   /** Null until a broker has said, and while nobody is signed in. */
   may: Permitted | null;
   overview: Overview | null;
+  /** The brokers that are down. Empty if the user may not see the overview. */
+  down: number[];
+  lacksController: boolean;
   /** When the first look was in vain; 0 while brokers answer. */
   silentSince: number;
   /** Whether the caller may not see the overview. */
@@ -167,8 +204,11 @@ type Topic = {
   replication_factor: number;
   config: Record<string, any>;
   partitions: Partition[];
+  alive_brokers: number[];
   mirror?: Mirror;
 };
+/** The topic that a record was read from. */
+type Source = { name: string; id?: string };
 
 /** The mode of a topic that is or was frozen or a mirror. Only a mirror has `copy`. */
 type Mirror = {
@@ -201,6 +241,8 @@ type GroupRow = {
   paused: boolean;
   rebalancing: boolean;
   stuck: string | null;
+  /** The longest of its partitions. */
+  stalled_ms?: number;
   dead_letters?: number;
 };
 
@@ -215,6 +257,8 @@ type Position = {
   missed?: number;
   consumer_id: string | null;
   stuck: boolean;
+  /** How long the partition has had lag without progress. Brokers report it from 30 s on. */
+  stalled_ms?: number;
 };
 type Member = { consumer_id: string; assigned: { topic: string; partition: number }[]; expires_in_ms: number };
 /** What a reset changes. */
@@ -238,7 +282,7 @@ type Work = {
 } & Partial<Record<Setting, number>>;
 type Setting = 'max_in_flight' | 'max_in_flight_per_key' | 'rate_limit' | 'rate_period_ms' | 'max_attempts' | 'ack_wait_ms' | 'backoff_initial_ms' | 'backoff_multiplier' | 'backoff_max_ms' | 'backoff_jitter_percent' | 'dead_letter_retention_ms';
 /** A group's work queue on one topic. `path` is the group's in the API. */
-type Queue = { group: string; topic: string; path: string; may: Record<'manage' | 'redrive', boolean> };
+type Queue = { group: string; topic: string; path: string; may: Record<'manage' | 'redrive' | 'readJobs' | 'readDeadLetters', boolean> };
 
 type Place = { partition: number; offset: number };
 type Job = Place & { state: 'in_flight' | 'waiting' | 'dead_lettering'; attempts: number; last_error?: string; next_attempt_ms?: number; cancelled?: boolean };
@@ -264,14 +308,19 @@ type Assignment = { protocol_type: string; assignor: string; client_side: boolea
 type StoredSelector = { topics: string; defaults: Record<string, unknown> };
 type Group = { group_id: string; members: Member[]; partitions: Position[]; work?: Work[]; selectors?: StoredSelector[]; assignment?: Assignment };
 
-/** A record as the text that a broker sent, and what its line shows once it was shown. */
-type Read = { partition: number; offset: number; at: number; text: string; cells?: string[] };
+/** A record as the text that a broker sent. `eventId` is the position after it. The texts that it shows are added when first needed. */
+type Read = { partition: number; offset: number; at: number; text: string; eventId?: string; cells?: string[]; visibleText?: string };
+/** Loaded records. `warning` says why some are missing, and `more` loads older ones or the next page. */
+type Feed = { records: Read[]; isLoaded: boolean; warning: string; hasMore: () => boolean; more: (signal: AbortSignal) => Promise<void> };
 
+type FieldError = { loc: string[]; msg: string };
+/** The body of an error response. */
+type Problem = { status: number; code?: string; detail?: string | FieldError[] | { message: string } };
 /** A failed request has the response's status, or 0 if no broker responded. */
-type Failure = Error & { status?: number };
+type Failure = Error & { status?: number; code?: string };
 
-/** `filter` holds query parameters. `from` is an offset, `timestamp:<ms>`, or empty for the first record. */
-type Search = { filter: [string, string][]; from: string; partition?: number };
+/** `from` is an offset, `timestamp:<ms>`, or empty for the first record. */
+type Search = { filters: Filter[]; from: string; partition?: number };
 /** The offsets `[first, end)` that a search covers in one partition. `end` is missing until a broker reports it. */
 type ScanRange = {
   partition: number;

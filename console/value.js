@@ -1,7 +1,7 @@
 // Keys and values that are not text.
 
 /** The most bytes that a dump shows. */
-const DUMP_BYTES_MAX = 4_096;
+export const DUMP_BYTES_MAX = 4_096;
 /** Control characters other than tabs and line breaks, which a browser draws as empty boxes. */
 const UNPRINTABLE = /[^\P{Cc}\t\n\r]/u;
 
@@ -16,6 +16,13 @@ export function bytesOf(json, encoding) {
 
 /** @param {Uint8Array} bytes */
 export const hex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, '0')).join(' ');
+
+/** Parses bytes as they are listed (`00 2a`), or after `0x`. Returns nothing for any other text. @param {string} text */
+export function parseHex(text) {
+  const digits = /^(?:0x((?:[\da-f]{2})+)|([\da-f]{2}(?: [\da-f]{2})+))$/i.exec(text.trim());
+  const pairs = (digits?.[1] ?? digits?.[2])?.match(/\w\w/g);
+  return pairs ? Uint8Array.from(pairs, (pair) => Number.parseInt(pair, 16)) : undefined;
+}
 
 /** Returns bytes as lines of sixteen, with what of them is text. @param {Uint8Array} bytes */
 export function dump(bytes) {

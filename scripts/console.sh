@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Checks the console's types, and tests it in a real browser against real brokers. The browser is Chromium from the PATH, or the one
 # that CHROMIUM names; as root it is installed where apt can. Packages come from wherever npm is configured to get them.
+# To test a change to the console without a build, set PUBSUB_PROGRAM to an existing program, and CONSOLE_FROM_DISK=1.
 set -euo pipefail
 
 root=$(cd "$(dirname "$0")/.." && pwd)

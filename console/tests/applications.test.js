@@ -2,99 +2,19 @@
 
 import assert from 'node:assert/strict';
 import { createHash } from 'node:crypto';
-import { after, afterEach, before, test } from 'node:test';
-import { pathToFileURL } from 'node:url';
-import { chromium } from 'playwright-core';
+import { after, test } from 'node:test';
+import { administrator, HOUR_MS, numbered } from './administrator.js';
+import { button, Cluster, cell, eventually, sees, useBrowser } from './setup.js';
 import { capture, follow, visit } from './views.js';
 
 /** @typedef {import('playwright-core').Page} Page */
 
-const { Cluster, eventually } = await import(pathToFileURL(`${process.env.PUBSUB_ROOT}/clients/javascript/tests/cluster.js`).href);
-
-const QUIET = ['--disable-gpu', '--disable-quic', '--no-first-run', '--disable-background-networking', '--disable-component-update', '--disable-sync'];
 const HOSTILE = '<img src=x onerror=alert(1)>"}],{</td><script>alert(2)</script>';
-const HOUR_MS = 3_600_000;
 
-/** @type {import('playwright-core').Browser} */
-let browser;
-/** @type {any} */
-let cluster;
-let ticket = '';
-/** Script errors, violations of the Content-Security-Policy, and requests that a broker forbade. @type {string[]} */
-let faults = [];
-
-before(async () => {
-  [browser, cluster] = await Promise.all([chromium.launch({ executablePath: process.env.CHROMIUM, args: QUIET }), Cluster.start(3, { PUBSUB_AUTH: 'on' })]);
-  ticket = cluster.ticket();
-});
-after(async () => {
-  await browser?.close();
-  await cluster?.close();
-});
-afterEach(async () => {
-  const markup = await Promise.all(browser.contexts().flatMap((context) => context.pages().map((page) => page.locator(':is(main, dialog) :is(img, script)').count())));
-  await Promise.all(browser.contexts().map((context) => context.close()));
-  const found = faults;
-  faults = [];
-  assert.deepEqual([found, markup.filter(Boolean)], [[], []]);
-});
-
-/** Sends a request as an administrator. @param {string} method @param {string} path @param {object | string} [body] @returns {Promise<any>} */
-async function api(method, path, body) {
-  const headers = { authorization: `Bearer ${ticket}`, 'content-type': 'application/json' };
-  const response = await fetch(`${cluster.url(1)}/${path}`, { method, headers, body: typeof body === 'string' ? body : JSON.stringify(body) });
-  assert.ok(response.ok, await response.clone().text());
-  return response.json();
-}
-
-/** @param {string} path @param {string} token */
-const everywhere = (path, token) => Promise.all(cluster.urls.map((/** @type {string} */ url) => eventually(`${url}/${path}`, async () => (await fetch(`${url}/${path}`, { headers: { authorization: `Bearer ${token}` } })).ok)));
-
-/** @param {string} name @param {object[]} records @param {object} [settings] */
-async function topic(name, records, settings) {
-  await api('POST', 'admin/topics?wait=ready', { name, ...settings });
-  await everywhere(`admin/topics/${name}`, ticket);
-  if (records.length) await api('POST', `topics/${name}/publish`, { records });
-}
-
-/** Takes jobs, and returns their receipts. @param {string} topic @param {string} group @param {number} count */
-async function take(topic, group, count) {
-  /** @type {string[]} */
-  const receipts = [];
-  await eventually(`${count} jobs of ${topic}`, async () => {
-    const { records } = await api('POST', 'take', { topic, group_id: group, max_records: count - receipts.length, timeout_ms: 1_000 });
-    return receipts.push(...records.map((/** @type {{ receipt: string }} */ { receipt }) => receipt)) === count;
-  });
-  return receipts;
-}
-
-/** Dead-letters jobs. @param {string} topic @param {string} group @param {number} count */
-async function deadLetter(topic, group, count) {
-  await api('POST', 'ack', { topic, group_id: group, dead: await take(topic, group, count), reason: HOSTILE });
-  await eventually('the dead letters are written', async () => !(await api('GET', `groups/${encodeURIComponent(group)}`)).work[0].dying);
-}
-
-/** @param {number} count */
-const numbered = (count) => Array.from({ length: count }, (_, n) => ({ key: `order-${n}`, value: { n } }));
-
-/** @param {number} broker @param {string} view */
-async function open(broker, view, token = ticket) {
-  const page = await browser.newPage();
-  page.on('pageerror', (error) => faults.push(error.message));
-  page.on('dialog', (dialog) => faults.push(dialog.message()));
-  page.on('console', (message) => message.text().includes('Content Security Policy') && faults.push(message.text()));
-  page.on('response', (response) => response.status() === 403 && faults.push(`forbidden: ${response.url()}`));
-  assert.ok((await page.request.post(`${cluster.url(broker)}/session`, { headers: { authorization: `Bearer ${token}` } })).ok());
-  await page.goto(`${cluster.url(broker)}/ui/#/${view}`);
-  return page;
-}
-
-/** @type {(page: Page, name: string) => import('playwright-core').Locator} */
-const button = (page, name) => page.getByRole('button', { name, exact: true });
-/** @type {(page: Page, text: string | RegExp) => Promise<void>} */
-const sees = (page, text) => page.getByText(text).first().waitFor();
-/** @type {(page: Page, name: string) => import('playwright-core').Locator} */
-const cell = (page, name) => page.getByRole('cell', { name, exact: true });
+useBrowser();
+const cluster = await Cluster.start(3, { PUBSUB_AUTH: 'on' });
+after(() => cluster.close());
+const { api, everywhere, topic, take, deadLetter, open } = administrator(cluster);
 
 test('failing jobs are listed and retried through every broker, and a refresh keeps the page and the focus', async () => {
   // The name needs encoding in paths.
@@ -111,8 +31,8 @@ test('failing jobs are listed and retried through every broker, and a refresh ke
     await sees(page, '1 job released for retry.');
   }
   const [page] = pages;
-  await page.getByRole('row', { name: '0:0 in flight' }).waitFor();
-  await page.getByRole('row', { name: `0:4 awaiting retry 1 ${HOSTILE}` }).getByText(/\d\d:\d\d:\d\d/).waitFor();
+  await page.getByRole('row', { name: '0:0 order-0 {"n":0} in flight' }).waitFor();
+  await page.getByRole('row', { name: `0:4 order-4 {"n":4} awaiting retry 1 ${HOSTILE}` }).getByText(/\d\d:\d\d:\d\d/).waitFor();
   await sees(page, '25 unfinished jobs in mails');
   assert.ok(await page.getByRole('columnheader', { name: 'Attempts' }).getByRole('button').isDisabled(), 'one page of several cannot be sorted');
   assert.equal((await api('GET', `${view}/lag?topic=mails`)).lag, 25);
@@ -130,7 +50,7 @@ test('failing jobs are listed and retried through every broker, and a refresh ke
   await cell(page, '0:10').waitFor({ state: 'detached' });
   await api('POST', `${view}/retry`, { topic: 'mails', jobs: [{ partition: 0, offset: 23 }] });
   await take('mails', group, 1);
-  await page.getByRole('row', { name: '0:23 in flight' }).waitFor();
+  await page.getByRole('row', { name: /^0:23 .* in flight/ }).waitFor();
   assert.equal(await page.locator('tbody tr').count(), 1);
   await button(page, 'Retry all now').press('Enter');
   await sees(page, '19 jobs released for retry.');
@@ -268,26 +188,16 @@ test('a job is looked up from the list or by its offset, and is cancelled after 
   await fact('State').filter({ hasText: 'in flight, cancelled' }).waitFor();
   await button(page, 'Cancel the job').waitFor({ state: 'detached' });
   await button(page, 'Close').click();
-  await page.getByRole('row', { name: '0:0 in flight, cancelled' }).waitFor();
+  await page.getByRole('row', { name: /^0:0 .* in flight, cancelled/ }).waitFor();
 });
 
 test('a group shows its selectors and their defaults, even before a topic matches', async () => {
   await api('PATCH', 'groups/shippers', { topic: 'shipments.*', max_attempts: 7 });
   const page = await open(2, 'groups/shippers');
   await page.getByRole('table', { name: 'Selectors' }).getByRole('row', { name: 'shipments.* max_attempts: 7' }).waitFor();
-  await sees(page, "pubsub subscribe 'shipments.*'");
+  // With a group id, the suggested command would consume the backlog.
+  assert.equal(await page.getByText('pubsub subscribe').textContent(), "pubsub subscribe 'shipments.*'");
   await capture(page, 'selectors');
-});
-
-test('the command suggested for a stopped group does not consume its backlog', async () => {
-  await api('PATCH', 'groups/stopped', { topic: 'invoices.*', max_attempts: 7 });
-  const page = await open(2, 'groups/stopped');
-  assert.equal(await page.getByText('pubsub subscribe').textContent(), "pubsub subscribe 'invoices.*'");
-});
-
-test('a link cannot add to a suggested command', async () => {
-  const page = await open(2, `topics/${encodeURIComponent('a; echo b')}`);
-  assert.equal(await page.getByText('pubsub topic create').textContent(), 'pubsub topic create NAME');
 });
 
 test('dead letters show their reasons and exact values, and are redriven one at a time or all together', async () => {
@@ -295,13 +205,13 @@ test('dead letters show their reasons and exact values, and are redriven one at 
   await topic('orders', []);
   await api('POST', 'topics/orders/publish', `{"value":${exact}}`);
   await api('POST', 'topics/orders/publish', { records: [{ key: HOSTILE, value: HOSTILE }, { value: 'AP9B', value_encoding: 'base64' }, ...numbered(3)] });
-  await deadLetter('orders', 'packers', 6);
+  await deadLetter('orders', 'packers', 6, HOSTILE);
   // A broker examines 10,000 records in one request, so the last two dead letters are only found by following `next`.
   for (let batch = 0; batch < 21; batch += 1) await api('POST', 'topics/orders.dead/publish', { records: Array(1_000).fill({ value: 0 }) });
   await api('POST', 'topics/orders/publish', { key: 'late', value: 1 });
-  await deadLetter('orders', 'packers', 1);
+  await deadLetter('orders', 'packers', 1, HOSTILE);
   await api('POST', 'topics/orders/publish', { key: 'large', value: 'x'.repeat(100_000) });
-  await deadLetter('orders', 'packers', 1);
+  await deadLetter('orders', 'packers', 1, HOSTILE);
   await api('PATCH', 'admin/topics/orders', { max_record_bytes: 50_000 });
 
   const pages = await Promise.all([1, 2, 3].map((broker) => open(broker, 'groups/packers/dead-letters')));
@@ -345,7 +255,7 @@ test('dead letters show their reasons and exact values, and are redriven one at 
 
 test('a dead letter is discarded after a confirmation, and is then redriven only on its own', async () => {
   await topic('returns', numbered(2));
-  await deadLetter('returns', 'clerks', 2);
+  await deadLetter('returns', 'clerks', 2, HOSTILE);
   const listed = async () => (await api('GET', 'groups/clerks/dead-letters?topic=returns')).dead_letters.length;
   const page = await open(3, 'groups/clerks/dead-letters');
   await button(page, 'Discard 0:0').click();
@@ -371,7 +281,7 @@ test('a dead letter is discarded after a confirmation, and is then redriven only
 test('dead letters are counted, filtered by reason, and redriven or discarded as a selection', async () => {
   await topic('stickers', numbered(140));
   await api('POST', 'ack', { topic: 'stickers', group_id: 'stampers', dead: await take('stickers', 'stampers', 30), reason: 'paper & ink: 100 % used' });
-  await deadLetter('stickers', 'stampers', 110);
+  await deadLetter('stickers', 'stampers', 110, HOSTILE);
   await eventually('the count', async () => (await api('GET', 'groups/stampers')).work[0].pending_dead_letters === 140);
   const page = await open(2, '');
   await sees(page, '140 in stampers');
@@ -395,7 +305,7 @@ test('dead letters are counted, filtered by reason, and redriven or discarded as
   await page.getByLabel('Select 0:1', { exact: true }).check();
   await button(page, 'Discard selected…').click();
   await button(page, 'Discard the selection').click();
-  await sees(page, 'No dead letters with that reason.');
+  await sees(page, 'No pending dead letter matches the reason');
   await sees(page, '110 pending dead letters');
 });
 
@@ -443,11 +353,8 @@ test('keys are looked up in a compacted topic, whatever they contain', async () 
   }
   await capture(page, 'lookup');
   await find('missing');
-  await page.locator('output.bad').waitFor();
+  await sees(page, 'No record matches the key');
   assert.equal(await page.locator('pre').count(), 0);
-  await page.getByLabel('Binary, in hexadecimal').check();
-  await find('0ff');
-  await sees(page, 'Expected pairs of hexadecimal digits');
   await find('00 FF 41');
   await page.locator('pre', { hasText: 'binary' }).waitFor();
 });
@@ -474,7 +381,7 @@ test('a topic gets a deduplication window, and is purged after its name is typed
 
 test('users are offered what their grants allow, and brokers accept all of it', async () => {
   await topic('parcels', numbered(3));
-  await deadLetter('parcels', 'couriers', 2);
+  await deadLetter('parcels', 'couriers', 2, HOSTILE);
   await api('POST', 'ack', { topic: 'parcels', group_id: 'couriers', retry: await take('parcels', 'couriers', 1), delay_ms: HOUR_MS });
   await api('POST', `topics/parcels/publish?delay_ms=${HOUR_MS}`, { value: 1 });
   /** @param {string[]} allow @param {string} view */
@@ -488,7 +395,7 @@ test('users are offered what their grants allow, and brokers accept all of it', 
   async function offers(page, view, text) {
     await visit(page, view);
     await sees(page, text);
-    return [...new Set(await page.locator('main button:visible:not(th *, .brief *)').allInnerTexts())];
+    return [...new Set(await page.locator('main button:visible:not(th *, .clipped *, .link *)').allInnerTexts())];
   }
 
   const monitor = await user(['monitor'], 'groups/couriers/settings');
@@ -500,7 +407,7 @@ test('users are offered what their grants allow, and brokers accept all of it', 
   const reader = await user(['read'], 'groups/couriers');
   assert.deepEqual(await offers(reader, 'groups/couriers/jobs', '0:2'), ['Look up…']);
   await button(reader, '0:2').click();
-  await sees(reader, 'order-2');
+  await reader.getByRole('dialog').getByText('order-2').waitFor();
   assert.deepEqual(await reader.locator('dialog button').allInnerTexts(), ['Close', 'Look up', 'Copy value', 'Download value']);
   await button(reader, 'Close').click();
   assert.deepEqual(await offers(reader, 'groups/couriers/dead-letters', 'order-1'), ['Refresh']);

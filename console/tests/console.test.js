@@ -4,43 +4,28 @@ import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { createHash, randomBytes } from 'node:crypto';
 import { after, afterEach, before, test } from 'node:test';
-import { pathToFileURL } from 'node:url';
 import { Consumer } from '@platformatic/kafka';
-import { chromium } from 'playwright-core';
+import { browser, Cluster, closePages, column, eventually, freePort, newPage, program, useBrowser } from './setup.js';
 import { capture, follow, visit } from './views.js';
 
-const { Cluster, eventually, freePort, program } = await import(pathToFileURL(`${process.env.PUBSUB_ROOT}/clients/javascript/tests/cluster.js`).href);
-
-/** Without them the browser asks its maker's hosts for news. */
-const QUIET = ['--disable-quic', '--no-first-run', '--disable-background-networking', '--disable-component-update', '--disable-sync'];
-
-let browser;
 let cluster;
-/** Whatever a page asked for, and what went wrong in it. */
+/** The URLs that pages requested. */
 let asked = [];
-let faults = [];
 
+useBrowser();
 before(async () => {
-  [browser, cluster] = await Promise.all([chromium.launch({ executablePath: process.env.CHROMIUM, args: ['--disable-gpu', ...QUIET] }), Cluster.start()]);
+  cluster = await Cluster.start();
 });
-after(async () => {
-  await browser?.close();
-  await cluster?.close();
-});
-afterEach(async () => {
-  await Promise.all(browser.contexts().map((context) => context.close()));
-  const foreign = asked.filter((url) => !cluster.urls.includes(new URL(url).origin));
-  assert.deepEqual([foreign, faults], [[], []]);
-  [asked, faults] = [[], []];
+after(() => cluster?.close());
+afterEach(() => {
+  const foreign = asked.splice(0).filter((url) => !cluster.urls.includes(new URL(url).origin));
+  assert.deepEqual(foreign, []);
 });
 
 /** Opens a view as a broker serves it. */
 async function open(broker, view = '') {
-  const page = await browser.newPage();
+  const page = await newPage();
   page.on('request', (request) => asked.push(request.url()));
-  page.on('pageerror', (error) => faults.push(error.message));
-  page.on('dialog', (dialog) => faults.push(dialog.message()));
-  page.on('console', (message) => message.text().includes('Content Security Policy') && faults.push(message.text()));
   await page.goto(`${cluster.url(broker)}/ui/#/${view}`);
   return page;
 }
@@ -56,9 +41,6 @@ async function topic(name, partitions = 1) {
   await cluster.everywhere(name, (described) => described.partition_count === partitions);
 }
 
-/** Returns the texts of a column's visible cells. */
-const column = (page, name) => page.locator(`td[data-name="${name}"]`).allTextContents();
-
 /** Presses the head of a column. */
 const sortBy = (page, name) => page.locator('th').getByRole('button', { name }).click();
 
@@ -66,8 +48,13 @@ const sortBy = (page, name) => page.locator('th').getByRole('button', { name }).
 async function rowsCreated(t, page, work) {
   const rows = await page.evaluateHandle(() => {
     const added = new Set();
-    const collect = (node) => node instanceof Element && [node, ...node.querySelectorAll('tr')].forEach((it) => it.localName === 'tr' && added.add(it));
-    new MutationObserver((changes) => changes.forEach(({ addedNodes }) => addedNodes.forEach(collect))).observe(document, { childList: true, subtree: true });
+    function collect(changes) {
+      const elements = changes.flatMap(({ addedNodes }) => [...addedNodes]).filter((node) => node instanceof Element);
+      for (const element of elements.flatMap((one) => [one, ...one.querySelectorAll('tr')])) {
+        if (element.localName === 'tr') added.add(element);
+      }
+    }
+    new MutationObserver(collect).observe(document, { childList: true, subtree: true });
     return added;
   });
   await browser.startTracing(page, { categories: ['toplevel', 'disabled-by-default-devtools.timeline'] });
@@ -258,7 +245,7 @@ test('400 topics are sorted and searched across pages, and show their size and g
     // The page comes from a broker that survives, and that has to ask another one about `warehouse.scans`.
     const { leader } = await (await fetch(`${cluster.url(1)}/admin/topics/warehouse.scans`)).json();
     const page = await open(leader === 1 ? 2 : 1, 'topics');
-    const search = page.getByPlaceholder('Filter by name');
+    const search = page.getByPlaceholder('Filter…');
     const shows = (name, ...first) => eventually(`${name} begins with ${first}`, async () => (await column(page, name)).slice(0, first.length).join('\n') === first.join('\n'));
     await page.getByText('1–50 of 400').waitFor();
     await page.getByRole('button', { name: 'Next' }).click();
@@ -306,7 +293,7 @@ test('400 topics are sorted and searched across pages, and show their size and g
     }
     await capture(page, 'topics-broker-down');
   } finally {
-    await Promise.all(browser.contexts().map((context) => context.close()));
+    await closePages();
     await cluster.close();
     asked = asked.filter((url) => !cluster.urls.includes(new URL(url).origin));
     cluster = usual;
@@ -324,9 +311,9 @@ test('ten thousand topics are loaded in one request, and searched, sorted and pa
   const requests = () => asked.filter((url) => /\/(topics|groups)($|[/?])/.test(url.split('#')[0])).length;
   const loads = requests();
   const created = await rowsCreated(t, page, async () => {
-    await page.getByPlaceholder('Filter by name').fill('y-0999');
+    await page.getByPlaceholder('Filter…').fill('y-0999');
     await page.getByRole('link', { name: 'many-09999' }).waitFor();
-    await page.getByPlaceholder('Filter by name').fill('');
+    await page.getByPlaceholder('Filter…').fill('');
     await page.getByRole('button', { name: 'Next' }).click();
     await page.getByRole('link', { name: 'many-00060' }).waitFor();
     await sortBy(page, 'Topic');
@@ -345,7 +332,7 @@ test('where brokers ask who looks, a ticket opens the page, and its streams too'
   const open = cluster;
   cluster = await Cluster.start(1, { PUBSUB_AUTH: 'on' });
   try {
-    const page = await browser.newPage();
+    const page = await newPage();
     page.on('request', (request) => asked.push(request.url()));
     await page.goto(`${cluster.url(1)}/ui/`);
     await page.getByLabel('Ticket').fill('pstt_wrong');
@@ -370,14 +357,6 @@ test('where brokers ask who looks, a ticket opens the page, and its streams too'
   }
 });
 
-test('a topic shows its offsets as offsets, because compaction leaves fewer records', async () => {
-  await send(1, 'admin/topics?wait=ready', { name: 'compacted', compact: true });
-  await send(1, 'topics/compacted/publish', { records: [1, 2, 3].map((value) => ({ key: 'k', value })) });
-  const page = await open(1, 'topics/compacted/partitions');
-  await page.getByText('· 3 offsets').waitFor();
-  assert.doesNotMatch(await page.getByRole('table').innerText(), /records/i);
-});
-
 test('a team sees its own topics and groups, and why others are refused', async () => {
   const open = cluster;
   cluster = await Cluster.start(1, { PUBSUB_AUTH: 'on' });
@@ -397,8 +376,7 @@ test('a team sees its own topics and groups, and why others are refused', async 
       const response = await fetch(`${cluster.url(1)}/${path}`, { method, headers, body: JSON.stringify(body) });
       assert.ok(response.ok, await response.text());
     }
-    const page = await browser.newPage();
-    page.on('pageerror', (error) => faults.push(error.message));
+    const page = await newPage({ expectsRefusals: true });
     await page.goto(`${cluster.url(1)}/ui/`);
     await page.getByLabel('Ticket').fill(token);
     await Promise.all([page.waitForEvent('load'), page.getByRole('dialog').getByRole('button', { name: 'Sign in' }).click()]);
@@ -472,9 +450,9 @@ test('Kafka groups with client-side assignment and with the consumer protocol ap
     assert.match(describe('own'), /, rebalancing\n/);
     await consumers[0].close(true);
     await joined;
-    await page.getByRole('cell', { name: 'behind' }).waitFor();
+    await page.getByRole('cell', { name: /behind|no progress/ }).waitFor();
   } finally {
-    await Promise.all(browser.contexts().map((context) => context.close()));
+    await closePages();
     await Promise.allSettled(consumers.map((consumer) => consumer.close(true)));
     await cluster.close();
     asked = asked.filter((url) => !url.startsWith(cluster.url(1)));

@@ -4,18 +4,14 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { createServer, request } from 'node:http';
 import { pipeline } from 'node:stream';
-import { after, afterEach, before, test } from 'node:test';
-import { pathToFileURL } from 'node:url';
+import { after, before, test } from 'node:test';
 import { Producer, stringSerializers } from '@platformatic/kafka';
-import { chromium } from 'playwright-core';
 import { startProvider } from './provider.js';
+import { Cluster, eventually, freePort, newPage, press, useBrowser } from './setup.js';
 import { follow } from './views.js';
 
 /** @typedef {import('playwright-core').Page} Page */
 
-const { Cluster, eventually, freePort } = await import(pathToFileURL(`${process.env.PUBSUB_ROOT}/clients/javascript/tests/cluster.js`).href);
-
-const QUIET = ['--disable-gpu', '--disable-quic', '--no-first-run', '--disable-background-networking', '--disable-component-update', '--disable-sync'];
 const AUDIENCE = 'urn:pubsub';
 /** @type {number[]} */
 const [proxyPort, providerPort, kafkaPort] = [await freePort(), await freePort(), await freePort()];
@@ -24,12 +20,8 @@ const provider = await startProvider(providerPort, [`${root}ui/`]);
 const issuers = [{ name: 'corp', issuer: provider.issuer, audiences: [AUDIENCE], client_id: 'console', scopes: ['openid', 'groups'] }];
 const ENVIRONMENT = { PUBSUB_AUTH: 'on', PUBSUB_ADMINS: 'group:corp:ops', PUBSUB_OIDC_ISSUERS: JSON.stringify(issuers) };
 
-/** @type {import('playwright-core').Browser} */
-let browser;
 /** @type {any} */
 let cluster;
-/** Script errors, violations of the Content-Security-Policy, and requests that a broker forbade. @type {string[]} */
-let faults = [];
 
 let turn = 0;
 /** Takes the brokers in turn, except that a login always finishes at another one than it started at. */
@@ -67,35 +59,23 @@ async function populate(at) {
   }
 }
 
+useBrowser();
 before(async () => {
-  browser = await chromium.launch({ executablePath: process.env.CHROMIUM, args: QUIET });
   cluster = await Cluster.start(3, ENVIRONMENT);
   await Promise.all([populate(cluster), once(proxy.listen(proxyPort, '127.0.0.1'), 'listening')]);
 });
 after(async () => {
-  await browser?.close();
   proxy.close().closeAllConnections();
   provider.stop();
   await cluster?.close();
 });
-afterEach(async () => {
-  await Promise.all(browser.contexts().map((context) => context.close()));
-  const found = faults;
-  faults = [];
-  assert.deepEqual(found, []);
-});
 
 async function open(view = '') {
-  const page = await browser.newPage();
-  page.on('pageerror', (error) => faults.push(error.message));
-  page.on('console', (message) => message.text().includes('Content Security Policy') && faults.push(message.text()));
-  page.on('response', (response) => response.status() === 403 && faults.push(`forbidden: ${response.url()}`));
+  const page = await newPage();
   await page.goto(`${root}ui/#/${view}`);
   return page;
 }
 
-/** @type {(page: Page, name: string) => Promise<void>} */
-const press = (page, name) => page.getByRole('button', { name, exact: true }).click();
 /** Returns the visible buttons of a view, without the heads of tables. @param {Page} page */
 const buttons = (page) => page.locator('main button:visible:not(th *)').allInnerTexts();
 

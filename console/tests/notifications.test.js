@@ -8,14 +8,10 @@ import { readFileSync } from 'node:fs';
 import { connect, createServer } from 'node:net';
 import { pipeline } from 'node:stream';
 import { after, before, test } from 'node:test';
-import { pathToFileURL } from 'node:url';
 import { promisify } from 'node:util';
-import { chromium } from 'playwright-core';
+import { Cluster, eventually, freePort, launch, program } from './setup.js';
 
 const ROOT = process.env.PUBSUB_ROOT;
-const { Cluster, eventually, freePort, program } = await import(pathToFileURL(`${ROOT}/clients/javascript/tests/cluster.js`).href);
-
-const QUIET = ['--disable-gpu', '--disable-quic', '--no-first-run', '--disable-background-networking', '--disable-component-update', '--disable-sync'];
 const BACKEND_TOKEN = `pst_${randomBytes(32).toString('hex')}`;
 const TOKEN_TTL_MS = 4_000;
 const port = await freePort();
@@ -30,7 +26,7 @@ let cluster;
 let backend;
 
 before(async () => {
-  browser = await chromium.launch({ executablePath: process.env.CHROMIUM, args: QUIET });
+  browser = await launch();
   cluster = await Cluster.start(3, SETTINGS);
 
   const sha256 = createHash('sha256').update(BACKEND_TOKEN).digest('hex');

@@ -1,44 +1,26 @@
 // The search of a whole topic, in a real browser against a real broker. Failures are injected into the browser's own responses.
 
 import assert from 'node:assert/strict';
-import { after, afterEach, before, test } from 'node:test';
-import { pathToFileURL } from 'node:url';
-import { chromium } from 'playwright-core';
+import { after, before, test } from 'node:test';
+import { button, Cluster, column, newPage, sees, useBrowser } from './setup.js';
 import { capture, follow } from './views.js';
 
 /** @typedef {import('playwright-core').Page} Page */
 /** @typedef {import('playwright-core').Route} Route */
 
-const { Cluster } = await import(pathToFileURL(`${process.env.PUBSUB_ROOT}/clients/javascript/tests/cluster.js`).href);
-
-const QUIET = ['--disable-gpu', '--disable-quic', '--no-first-run', '--disable-background-networking', '--disable-component-update', '--disable-sync'];
 const MARKUP = '<img src=x onerror=alert(1)> &key=+%41#é';
 
-/** @type {import('playwright-core').Browser} */
-let browser;
-/** @type {any} */
-let cluster;
-/** @type {string[]} */
-let faults = [];
+useBrowser();
+const cluster = await Cluster.start(1);
+after(() => cluster.close());
 
 // Each of the two partitions of `orders` has 1,000 records. Every tenth is a refund, and `user-7` is the key at offsets 7 and 507.
 before(async () => {
-  [browser, cluster] = await Promise.all([chromium.launch({ executablePath: process.env.CHROMIUM, args: QUIET }), Cluster.start(1)]);
   await post('admin/topics?wait=ready', { name: 'orders', partitions: 2 });
   for (const partition of [0, 1]) {
     const records = Array.from({ length: 1_000 }, (_, n) => ({ key: `user-${n % 500}`, headers: { kind: n % 10 ? 'order' : 'refund' }, value: { n } }));
     await post(`topics/orders/publish?partition=${partition}`, { records });
   }
-});
-after(async () => {
-  await browser?.close();
-  await cluster?.close();
-});
-afterEach(async () => {
-  await Promise.all(browser.contexts().map((context) => context.close()));
-  const found = faults;
-  faults = [];
-  assert.deepEqual(found, []);
 });
 
 /** @param {string} path @param {object | string} body */
@@ -48,20 +30,13 @@ async function post(path, body) {
 }
 
 async function open(view = 'orders/search') {
-  const page = await browser.newPage();
-  page.on('pageerror', (error) => faults.push(error.message));
-  page.on('dialog', (dialog) => faults.push(dialog.message()));
-  page.on('console', (message) => message.text().includes('Content Security Policy') && faults.push(message.text()));
+  const page = await newPage();
   await page.goto(`${cluster.url(1)}/ui/#/topics/${view}`);
   return page;
 }
 
-/** @type {(page: Page, name: string) => import('playwright-core').Locator} */
-const button = (page, name) => page.getByRole('button', { name, exact: true });
-/** @type {(page: Page, text: string | RegExp) => Promise<void>} */
-const sees = (page, text) => page.getByText(text).first().waitFor();
 /** @param {Page} page */
-const offsets = (page) => page.locator('td[data-name="Offset"]').allTextContents();
+const offsets = (page) => column(page, 'Offset');
 
 /** Fills fields by their names, and starts a search. @param {Page} page @param {Record<string, string>} fields */
 async function search(page, fields) {
@@ -75,8 +50,8 @@ const intercept = (page, partition, handle) => page.route((url) => url.pathname.
 test('a key that is not among the loaded records is found in all partitions', async () => {
   const page = await open('orders');
   await page.getByRole('cell', { name: '1:999', exact: true }).waitFor();
-  await page.getByPlaceholder('Filter loaded records').fill('"user-7"');
-  await sees(page, 'No matching records.');
+  await page.getByPlaceholder('Filter loaded records').fill('user-7');
+  await sees(page, 'No loaded record matches');
   await sees(page, /covers only the \d+ loaded records/);
 
   await follow(page, 'search the whole topic');

@@ -2,39 +2,18 @@
 
 import assert from 'node:assert/strict';
 import { readFile } from 'node:fs/promises';
-import { after, afterEach, before, test } from 'node:test';
-import { pathToFileURL } from 'node:url';
-import { chromium } from 'playwright-core';
+import { after, test } from 'node:test';
+import { Cluster, cell, newPage, press, sees, useBrowser } from './setup.js';
 import { capture, follow, visit } from './views.js';
 
 /** @typedef {import('playwright-core').Page} Page */
 
-const { Cluster } = await import(pathToFileURL(`${process.env.PUBSUB_ROOT}/clients/javascript/tests/cluster.js`).href);
-
-const QUIET = ['--disable-gpu', '--disable-quic', '--no-first-run', '--disable-background-networking', '--disable-component-update', '--disable-sync'];
 /** A user with the id 21 and a name, in Avro with Confluent's framing and the schema id 7. @param {string} name */
 const avro = (name) => Buffer.concat([Buffer.from([0, 0, 0, 0, 7, 42, 2 * Buffer.byteLength(name)]), Buffer.from(name)]);
 
-/** @type {import('playwright-core').Browser} */
-let browser;
-/** @type {any} */
-let cluster;
-/** @type {string[]} */
-let faults = [];
-
-before(async () => {
-  [browser, cluster] = await Promise.all([chromium.launch({ executablePath: process.env.CHROMIUM, args: QUIET }), Cluster.start(1)]);
-});
-after(async () => {
-  await browser?.close();
-  await cluster?.close();
-});
-afterEach(async () => {
-  await Promise.all(browser.contexts().map((context) => context.close()));
-  const found = faults;
-  faults = [];
-  assert.deepEqual(found, []);
-});
+useBrowser();
+const cluster = await Cluster.start(1);
+after(() => cluster.close());
 
 /** @param {string} path @param {object} [body] */
 async function call(path, body) {
@@ -52,19 +31,10 @@ async function create(settings, records) {
 
 /** @param {string} view */
 async function open(view) {
-  const page = await browser.newPage({ permissions: ['clipboard-read', 'clipboard-write'] });
-  page.on('pageerror', (error) => faults.push(error.message));
-  page.on('console', (message) => message.text().includes('Content Security Policy') && faults.push(message.text()));
+  const page = await newPage({ permissions: ['clipboard-read', 'clipboard-write'] });
   await page.goto(`${cluster.url(1)}/ui/#/${view}`);
   return page;
 }
-
-/** @type {(page: Page, name: string) => Promise<void>} */
-const press = (page, name) => page.getByRole('button', { name, exact: true }).click();
-/** @type {(page: Page, text: string | RegExp) => Promise<void>} */
-const sees = (page, text) => page.getByText(text).first().waitFor();
-/** @type {(page: Page, name: string) => import('playwright-core').Locator} */
-const cell = (page, name) => page.getByRole('cell', { name, exact: true });
 
 /** @param {Page} page */
 async function download(page) {
@@ -179,7 +149,7 @@ test('a schema is set and edited without rounding its numbers, and a publish sho
   await sees(page, 'the value is invalid at /total');
 
   await follow(page, 'settings');
-  await page.locator('[name="schema"]:not([readonly])').waitFor();
+  await page.locator('[name="schema"]:enabled').waitFor();
   await schema.scrollIntoViewIfNeeded();
   await capture(page, 'schema');
   await schema.fill((await schema.inputValue()).replace('integer', 'number'));

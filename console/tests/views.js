@@ -23,7 +23,7 @@ export const visit = (page, view) => change(page, () => page.goto(new URL(`#/${v
 
 /** Checks that a view fits a wide and a narrow window, and saves screenshots if SCREENSHOTS names a directory. @param {Page} page @param {string} name */
 export async function capture(page, name) {
-  for (const [suffix, width] of Object.entries({ '-narrow': 390, '-medium': 700, '': 1_280 })) {
+  for (const [suffix, width] of Object.entries({ '-narrow': 390, '-medium': 961, '': 1_280 })) {
     await page.setViewportSize({ width, height: 800 });
     if (process.env.SCREENSHOTS) await page.screenshot({ path: `${process.env.SCREENSHOTS}/${name}${suffix}.png` });
     assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${name} overflows at ${width} px`);

@@ -25,13 +25,19 @@ macro_rules! files {
 
 const FILES: &[(&str, &[u8])] = files![
     "access.js",
+    "address.js",
     "api.js",
     "app.js",
     "cluster.js",
     "delayed.js",
+    "dialog.js",
     "dom.js",
+    "editor.js",
+    "failure.js",
+    "feed.js",
     "form.js",
     "format.js",
+    "freshness.js",
     "group.js",
     "groups.js",
     "history.js",
@@ -40,6 +46,7 @@ const FILES: &[(&str, &[u8])] = files![
     "job.js",
     "jobs.js",
     "json.js",
+    "key.js",
     "lag.js",
     "list.js",
     "lookup.js",
@@ -51,6 +58,7 @@ const FILES: &[(&str, &[u8])] = files![
     "queue.js",
     "record.js",
     "redrive.js",
+    "resource.js",
     "scan.js",
     "search.js",
     "selection.js",
@@ -63,7 +71,6 @@ const FILES: &[(&str, &[u8])] = files![
     "tenants.js",
     "topic.js",
     "topics.js",
-    "validation.js",
     "value.js",
 ];
 
