@@ -43,8 +43,10 @@ function showHealth({ may, overview: seen, down, lacksController, silentSince })
   outage.hidden = !lacksController || Boolean(silentSince);
   main.classList.toggle('unconfirmed', lacksController || Boolean(silentSince));
 
-  status.hidden = !seen;
-  if (!seen) return;
+  if (!seen) {
+    status.className = '';
+    return say(status, '');
+  }
   const all = seen.brokers.length;
   const brokers = down.length ? `${all - down.length} of ${all} brokers` : counted(all, 'broker');
   const health = { ok: down.length ? 'warn' : 'good', degraded: 'warn', down: 'bad' }[seen.health.status];

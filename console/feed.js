@@ -12,9 +12,38 @@ const [KEPT, KEPT_TEXT] = [1_000, 8_000_000];
 export const STEP = 200;
 /** The records of a page forward, and the most partitions that are read for it. */
 const [PAGE, PARTITIONS] = [100, 50];
+/** The most partitions that a position in a request header names. */
+const POSITIONS_MAX = 500;
+
+const NEW_RECORDS_MISSING = 'Some partitions are unavailable, so their new records are missing.';
+const ONLY_LATEST = 'Some partitions are unavailable, so only the latest records of the others are shown. Choose a partition to see all of its records.';
+
+/** Returns a topic's partitions with their ends. @param {Topic} topic @param {string} partition empty for all @param {AbortSignal} signal */
+async function partitionsOf({ name, id }, partition, signal) {
+  /** @type {Topic} */
+  const now = await get(`admin/topics/${name}?ends=true`, signal, SLOW_MS);
+  if (now.id !== id) throw new Error('The topic was deleted and recreated.');
+  const chosen = now.partitions.filter(({ id }) => !partition || id === Number(partition));
+  if (!chosen.length) throw new Error(`There is no partition ${partition}.`);
+  return chosen;
+}
+
+/** @param {Partition} partition */
+const isUnavailable = ({ high_watermark: end }) => end === undefined;
+
+/** Returns an event id shortly before the end of each available partition. @param {Topic} topic @param {Partition[]} partitions */
+function nearEnds(topic, partitions) {
+  const available = partitions.filter((partition) => !isUnavailable(partition)).slice(0, POSITIONS_MAX);
+  if (!available.length) throw new Error('No leader responded.');
+  const each = Math.ceil(STEP / available.length);
+  const places = available.map(({ id, log_start: first = 0, high_watermark: end = 0 }) => `${id}:${Math.max(end - each, first) - 1}`);
+  // The rest says which topic is meant, and that the partitions that are left out are not new.
+  return `${places.join(',')}@${topic.id.slice(-8)}.${partitions.length}`;
+}
 
 /** The newest records of a topic, oldest first. @param {Topic} topic @param {string} partition empty for all */
-export function newest({ name }, partition) {
+export function newest(topic, partition) {
+  const { name } = topic;
   const only = partition && `&partition=${partition}`;
   /** The position before the oldest record that is kept, or empty if the topic has no older ones. */
   let before = '';
@@ -37,8 +66,8 @@ export function newest({ name }, partition) {
   }
 
   /** @param {Read[]} records @param {string} start */
-  function replace(records, start) {
-    Object.assign(feed, { records, isLoaded: true, warning: '' });
+  function replace(records, start, warning = '') {
+    Object.assign(feed, { records, isLoaded: true, warning });
     before = start;
     size = records.reduce((sum, { text }) => sum + text.length, 0);
   }
@@ -72,25 +101,23 @@ export function newest({ name }, partition) {
    * @param {(arrived?: number) => void} changed gets the number of new records, once the stream works
    */
   async function watch(signal, changed) {
-    // One unavailable partition fails the list of the newest records, but the others can still be followed.
-    const start = await reload(signal).catch((/** @type {Failure} */ error) => (error.status === 503 ? error : Promise.reject(error)));
-    const failure = start instanceof Error ? start : undefined;
-    let isStarted = !failure;
-    if (isStarted) changed();
+    // One unavailable partition fails the list of the newest records, but a stream still delivers the others.
+    const partitions = await partitionsOf(topic, partition, signal);
+    const isPartial = partitions.some(isUnavailable);
+    const start = isPartial ? nearEnds(topic, partitions) : await reload(signal);
+    if (isPartial) replace([], '', ONLY_LATEST);
+    changed();
 
-    for await (const events of follow(`topics/${name}/stream?from=latest${only}`, failure ? '' : String(start), signal)) {
+    for await (const events of follow(`topics/${name}/stream?from=latest${only}`, start, signal)) {
       for (const event of events) {
         if (event.kind === 'gap') return;
         if (event.kind === 'error') throw toFailure(JSON.parse(event.data));
-
-        const isUnavailable = event.kind === 'control' && JSON.parse(event.data).lag === null;
-        if (failure && event.kind === 'control' && !isUnavailable) throw failure;
-        if (!isStarted) replace([], '');
-        isStarted = true;
-
         if (event.kind === 'record') append(event);
-        if (failure) feed.warning = 'Some partitions are unavailable, so only new records of the others are shown. Choose a partition to see its earlier records.';
-        else if (event.kind === 'control') feed.warning = isUnavailable ? 'Some partitions are unavailable, so their new records are missing.' : '';
+        if (event.kind !== 'control') continue;
+
+        const hasAllPartitions = JSON.parse(event.data).lag !== null;
+        if (isPartial && hasAllPartitions) return;
+        if (!isPartial) feed.warning = hasAllPartitions ? '' : NEW_RECORDS_MISSING;
       }
       if (events.length) changed(events.filter(({ kind }) => kind === 'record').length);
     }
@@ -106,13 +133,9 @@ export function newest({ name }, partition) {
  * @param {string} from an offset, or `timestamp:<ms>`
  * @param {AbortSignal} signal
  */
-export async function onward({ name }, partition, from, signal) {
-  /** @type {Topic} */
-  const { partitions } = await get(`admin/topics/${name}?ends=true`, signal, SLOW_MS);
-  const chosen = partitions.filter(({ id }) => !partition || id === Number(partition));
-  if (!chosen.length) throw new Error(`There is no partition ${partition}.`);
-
-  const unavailable = chosen.filter(({ high_watermark: end }) => end === undefined).length;
+export async function onward(topic, partition, from, signal) {
+  const chosen = await partitionsOf(topic, partition, signal);
+  const unavailable = chosen.filter(isUnavailable).length;
   const hasRecords = (/** @type {Partition} */ { log_start: first = 0, high_watermark: end = 0 }) => end > Math.max(first, Number(from) || 0);
   /** The partitions that have more records, and where each continues. */
   let cursors = chosen.filter(hasRecords).map(({ id }) => ({ id, from }));
@@ -123,7 +146,7 @@ export async function onward({ name }, partition, from, signal) {
   /** @param {{ id: number, from: string }} cursor @param {number} shares how many partitions share the page @param {AbortSignal} signal */
   async function request({ id, from }, shares, signal) {
     const limits = `max_records=${Math.ceil(PAGE / shares)}&max_bytes=${Math.ceil(KEPT_TEXT / shares)}`;
-    const response = await look(`topics/${name}/records?partition=${id}&from=${from}&${limits}`, signal, { accept: 'application/x-ndjson' }, SLOW_MS);
+    const response = await look(`topics/${topic.name}/records?partition=${id}&from=${from}&${limits}`, signal, { accept: 'application/x-ndjson' }, SLOW_MS);
     const records = (await response.text()).split('\n').filter(Boolean).map(read);
 
     // A response can be short because of its size, so only the offsets show whether more records follow.

@@ -1,11 +1,11 @@
-// Marks data that could not be refreshed, so that it does not pass for current.
+// Marks data that has not arrived or could not be refreshed, so that it does not pass for empty or current.
 
 import { h, say } from './dom.js';
 import { clock } from './format.js';
 
 /** Returns a notice about `content`, and the functions that report each attempt to load it. @param {HTMLElement} content */
 export function freshness(content) {
-  const element = h('p.bad', { role: 'alert', hidden: true });
+  const element = h('p.quiet', 'Loading…');
   let loadedAt = 0;
 
   function succeeded() {
@@ -17,7 +17,7 @@ export function freshness(content) {
   /** @param {Failure} failure @param {boolean} [showsOldData] */
   function failed({ message }, showsOldData = loadedAt > 0) {
     say(element, showsOldData ? `Not updated since ${clock(loadedAt)}: ${message}` : `Could not load this: ${message}`);
-    element.hidden = false;
+    Object.assign(element, { hidden: false, className: 'bad', role: 'alert' });
     content.classList.toggle('stale', showsOldData);
   }
 

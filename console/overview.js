@@ -117,7 +117,7 @@ export function overview(main, signal) {
       flow(into),
       flow(out),
       [seen.controller === null ? 'none' : `Broker ${seen.controller}`, `epoch ${seen.controller_epoch}`],
-      [count(seen.topics), counted(seen.brokers.reduce((sum, broker) => sum + broker.leads, 0), 'partition')],
+      [count(seen.topics), `${counted(seen.brokers.reduce((sum, broker) => sum + broker.leads, 0), 'partition')}, including internal ones`],
     ];
     now.forEach(([value, ...more], at) => {
       say(numbers[at].value, String(value));

@@ -38,7 +38,7 @@ export function topic(main, signal, [name, tab = '', partition, offset]) {
   /** @param {HTMLElement} place @param {TopicPage} page @param {AbortSignal} signal */
   function open(place, page, signal) {
     firstId ||= page.topic.id;
-    const recreated = page.topic.id !== firstId && 'This topic was deleted and recreated while the page was open. The page shows the new one.';
+    const recreated = page.topic.id === firstId ? '' : 'This topic was deleted and recreated while the page was open. The page shows the new one.';
     const offered = tabsOf(page);
     const chosen = offered.includes(tab) ? tab : offered[0];
     const content = tab === 'record' && page.may.read ? linked(page.topic, { partition, offset }, signal) : openTab(chosen, page, signal);
@@ -47,7 +47,7 @@ export function topic(main, signal, [name, tab = '', partition, offset]) {
 
     return (/** @type {TopicPage} */ now) => {
       say(about, describe(now));
-      showWarnings(warnings, [recreated, availability(now.topic), mirrorProblem(now.topic.mirror)].filter((text) => text !== false).filter(Boolean));
+      showWarnings(warnings, [recreated, availability(now.topic), mirrorProblem(now.topic.mirror)].filter(Boolean));
       const links = tabsOf(now).map((to) => h('a', { href: `#/topics/${name}/${to}`, 'aria-current': to === chosen && 'page' }, to || 'records'));
       if (links.length !== tabs.children.length) put(tabs, ...links);
       content.show?.(now.topic);
@@ -120,7 +120,8 @@ function stateOf({ leader, isr, replicas, high_watermark: end }, { config, alive
 /** @param {Topic} topic */
 function availability(topic) {
   const failing = topic.partitions.filter((partition) => stateOf(partition, topic).kind === 'bad').length;
-  return failing ? `${lacksController() ? 'At least ' : ''}${failing} of ${counted(topic.partition_count, 'partition')} cannot accept writes.` : '';
+  const mayBeMore = lacksController() && failing < topic.partition_count;
+  return failing ? `${mayBeMore ? 'At least ' : ''}${failing} of ${counted(topic.partition_count, 'partition')} cannot accept writes.` : '';
 }
 
 /** @returns {Tab} */

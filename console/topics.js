@@ -12,9 +12,9 @@ import { list } from './list.js';
 import { describeMode, mirrorProblem } from './mirror.js';
 
 /** @param {TopicRow} topic @returns {Told} */
-function replication({ name, without_leader: lost, under_replicated: behind, offsets }) {
+function replication({ name, partitions, without_leader: lost, under_replicated: behind, offsets }) {
   // Without a controller, the counts leave out the partitions of failed brokers.
-  if (lost) return { text: `${lacksController() ? 'at least ' : ''}${lost} without leader`, kind: 'bad' };
+  if (lost) return { text: `${lacksController() && lost < partitions ? 'at least ' : ''}${lost} without leader`, kind: 'bad' };
   if (offsets === null) return { text: 'leader not responding', kind: 'bad' };
   if (rejectsWrites(name)) return { text: 'rejects writes', kind: 'bad' };
   return behind ? { text: `${behind} under-replicated`, kind: 'warn' } : healthy('in sync');

@@ -204,15 +204,14 @@ test('no record is left out without a way to reach it', async () => {
   async function countAll(name) {
     const seen = new Set(await offsets());
     while (await button(page, name).isVisible()) {
-      const former = String(await offsets());
       await press(page, name);
-      await eventually(`${name} shows more`, async () => String(await offsets()) !== former);
+      await page.locator('main button[aria-disabled]').waitFor({ state: 'detached' });
       for (const offset of await offsets()) seen.add(offset);
     }
     return seen.size;
   }
 
-  await cell(page, '0:149').waitFor();
+  await sees(page, 'Live, newest first');
   assert.equal(await countAll('Show older'), 150);
   await enter(page, '[name="from"]', '0');
   await sees(page, 'History');
@@ -224,15 +223,15 @@ test('no record is left out without a way to reach it', async () => {
   await api('POST', 'topics/resumed/publish', { records: numbered(121) });
   await press(page, 'Resume');
   await cell(page, '0:121').waitFor();
-  assert.equal((await offsets()).length, 122);
+  assert.equal(await countAll('Show older'), 122);
   // The page keeps 1,000 records, and must load the others again.
   await api('POST', 'topics/resumed/publish', { records: numbered(1_000) });
   await cell(page, '0:1121').waitFor();
   assert.equal(await countAll('Show older'), 1_122);
 
   await visit(page, 'topics/wide');
-  await cell(page, '57:19').waitFor();
-  assert.equal((await offsets()).length, 20);
+  await sees(page, 'Live, newest first');
+  assert.equal(await countAll('Show older'), 20);
   await enter(page, '[name="from"]', '0');
   await sees(page, 'History');
   assert.equal(await countAll('Next'), 20);
