@@ -212,6 +212,8 @@ test('the broker that the page came from dies, and the page goes on through anot
   await topic('lasting');
   const page = await open(1, 'topics/lasting');
   await page.getByText('No records yet').waitFor();
+  // Only now does the page know the other brokers.
+  await page.getByText('3 brokers', { exact: true }).waitFor();
   await cluster.kill(1);
   await page.getByText(/through broker [23]/).waitFor();
   await page.getByLabel('Value').fill('"still here"');

@@ -54,7 +54,11 @@ export async function newPage({ expectsRefusals, ...options } = {}) {
   context.on('dialog', (dialog) => faults.push(dialog.message()));
   context.on('console', (message) => message.text().includes('Content Security Policy') && faults.push(message.text()));
   if (!expectsRefusals) context.on('response', (response) => response.status() === 403 && faults.push(`forbidden: ${response.url()}`));
-  if (process.env.CONSOLE_FROM_DISK) await context.route((url) => CONSOLE_FILE.test(url.pathname), serveFromDisk);
+  if (process.env.CONSOLE_FROM_DISK) {
+    await context.route((url) => CONSOLE_FILE.test(url.pathname), serveFromDisk);
+    // Such a page has not come from loopback, so it needs this to reach the other brokers there.
+    await context.grantPermissions(['local-network-access']);
+  }
   return context.newPage();
 }
 
