@@ -17,7 +17,8 @@ import { topics } from './topics.js';
 
 /** By name: of all, and of one. @type {Record<string, [View, View?]>} */
 const VIEWS = { '': [overview], topics: [topics, topic], groups: [groups, group], tenants: [tenants], access: [access] };
-const [main, status, lost, outage, home] = ['main', 'status', 'lost', 'outage', 'home'].map((id) => /** @type {HTMLElement} */ (document.getElementById(id)));
+const NO_CONTROLLER = 'The cluster has no controller, so failed brokers are not replaced, and the state of topics and groups is uncertain. A majority of the voters must be up to elect one.';
+const [main, status, lost, home] = ['main', 'status', 'lost', 'home'].map((id) => /** @type {HTMLElement} */ (document.getElementById(id)));
 let leave = new AbortController();
 
 function show() {
@@ -38,10 +39,10 @@ function show() {
 /** @param {Seen} seen */
 function showHealth({ may, overview: seen, down, lacksController, silentSince }) {
   if (may) home.hidden = !may.monitor;
-  lost.hidden = !silentSince;
-  say(lost, silentSince ? `No broker has responded since ${clock(silentSince)}. This page is out of date.` : '');
-  outage.hidden = !lacksController || Boolean(silentSince);
-  main.classList.toggle('unconfirmed', lacksController || Boolean(silentSince));
+  lost.hidden = !silentSince && !lacksController;
+  if (silentSince) say(lost, `No broker has responded since ${clock(silentSince)}. This page is out of date.`);
+  else say(lost, lacksController ? NO_CONTROLLER : '');
+  main.classList.toggle('unconfirmed', !lost.hidden);
 
   if (!seen) {
     status.className = '';

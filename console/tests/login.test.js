@@ -124,7 +124,7 @@ test('a member sees only the topics, groups and quotas of its team, and can use 
   await press(page, 'Create a topic');
   assert.equal(await page.getByLabel('Name').inputValue(), 'shop.');
   await capture(page, 'member');
-  assert.equal(await page.locator('#lost').isVisible(), false);
+  assert.equal(await page.getByText('No broker has responded').isVisible(), false);
   const cookies = (await page.context().cookies()).filter(({ name }) => name.startsWith('pubsub_'));
   assert.deepEqual(cookies.map(({ name, path, httpOnly }) => [name, path, httpOnly]), [['pubsub_session', '/pubsub', true]]);
 });

@@ -74,7 +74,7 @@ test('a key prefix and a header condition are combined, in one partition and fro
   await search(page, { from: '2020-01-01' });
   await sees(page, 'Finished: 2 matching records.');
   assert.deepEqual(await offsets(page), ['1:70', '1:570']);
-  await search(page, { from: `${new Date().getFullYear() + 2}-01-01` });
+  await search(page, { from: '5000' });
   await sees(page, 'There are no records to search from this start.');
 });
 

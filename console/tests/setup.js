@@ -1,7 +1,7 @@
 // What the tests share: the browser, the checks that apply to every page, and short names for common steps.
 //
 // Brokers serve the console that was built into them. With CONSOLE_FROM_DISK=1, pages get the files of this checkout instead, so a
-// change can be tested without a build.
+// change can be tested without a build. Redirects bypass this, so index.html is the broker's own after a login at a provider.
 
 import assert from 'node:assert/strict';
 import { readFile } from 'node:fs/promises';
