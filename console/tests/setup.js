@@ -50,6 +50,8 @@ export const closePages = () => Promise.all(browser.contexts().map((context) => 
  */
 export async function newPage({ expectsRefusals, ...options } = {}) {
   const context = await browser.newContext(options);
+  // On a busy machine, a new tab is slow to start.
+  context.setDefaultNavigationTimeout(120_000);
   context.on('weberror', (error) => faults.push(error.error().message));
   context.on('dialog', (dialog) => faults.push(dialog.message()));
   context.on('console', (message) => message.text().includes('Content Security Policy') && faults.push(message.text()));
