@@ -16,6 +16,7 @@ mod origin;
 mod outage;
 mod partition;
 mod pending;
+mod private;
 mod prune;
 mod records;
 mod s3;
@@ -320,7 +321,7 @@ async fn replace(
         _ => Ok(()),
     };
     remove_retry()?;
-    files::create_private_dir(&retry).map_err(|error| at_path("create", &retry, &error))?;
+    private::create_private_dir(&retry).map_err(|error| at_path("create", &retry, &error))?;
 
     let mut manifest = plan(outage, &earlier.selected).await?;
     let to = Destination::Directory(&retry);
@@ -412,7 +413,7 @@ async fn go_on(client: &Client, args: &BackupArgs, begun: Manifest) -> Result<Ma
 async fn begin(outage: &Outage<'_>, args: &BackupArgs) -> Result<Manifest, Failure> {
     let dir = args.dir.as_path();
     let list = || {
-        files::create_private_dir(dir)?;
+        private::create_private_dir(dir)?;
         Ok(std::fs::read_dir(dir)?.next().is_none())
     };
     if !list().map_err(|error| at_path("use", dir, &error))? {

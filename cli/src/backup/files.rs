@@ -1,30 +1,19 @@
 //! The files of a backup, which hold batches or lines of JSON, and their checksums.
 
 use super::manifest::{Stored, at_path, hex};
+use super::private::{create_private_dir, private_file};
 use crate::exit::Failure;
 use pubsub_core::limits::LARGE_BATCH_BYTES_MAX;
 use pubsub_core::record::{Batch, HEADER_BYTES};
 use sha2::{Digest, Sha256};
-use std::fs::{DirBuilder, File, OpenOptions};
+use std::fs::File;
 use std::io::{BufWriter, Read, Seek, Write};
 use std::ops::Range;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 /// Number of bytes read at a time to compute a checksum.
 const CHUNK_BYTES: usize = 1 << 20;
-
-/// Returns the options that create or empty a file. Only its owner can read a new one.
-pub(super) fn private_file() -> OpenOptions {
-    let mut options = File::options();
-    options.write(true).create(true).truncate(true).mode(0o600);
-    options
-}
-
-/// Creates a directory and those above it, which only their owner can enter.
-pub(super) fn create_private_dir(dir: &Path) -> std::io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)
-}
 
 /// Writes one file of a backup, and computes its length and checksum.
 pub(super) struct FileWriter {

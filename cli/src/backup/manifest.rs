@@ -1,13 +1,13 @@
 //! `manifest.json`, which describes a backup's contents and is stored beside the files that it
 //! lists.
 
-use super::files::private_file;
 use super::format::{
     EXTENDED_FEATURE_LEVEL, FORMAT_CHUNKED, FORMAT_CHUNKED_EXTENDED, FORMAT_CHUNKED_LEVEL_11,
     FORMAT_CHUNKED_QUEUES, FORMAT_PLAIN, FORMAT_STORED, FORMAT_STORED_EXTENDED,
     FORMAT_STORED_LEVEL_11, FORMAT_STORED_QUEUES, QUEUES_FEATURE_LEVEL,
 };
 use super::missing::Missing;
+use super::private::private_file;
 use crate::exit::Failure;
 use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::backup::chunks::Chunk;

@@ -3,6 +3,7 @@
 use super::bucket::DATA;
 use super::destination::Destination;
 use super::manifest::at_path;
+use super::private::private_file;
 use super::upload::Upload;
 use crate::exit::Failure;
 use pubsub_core::backup::chunks::{Chunk, Extent};
@@ -47,7 +48,7 @@ impl<'a> Spool<'a> {
         let backing = match to {
             Destination::Directory(dir) => {
                 let path = dir.join(FILE);
-                let file = super::files::private_file().read(true).open(&path);
+                let file = private_file().read(true).open(&path);
                 // The open file stays usable, and an interrupted backup does not leave it behind.
                 to.discard(Path::new(FILE));
                 Backing::File {
