@@ -223,7 +223,7 @@ fn a_copied_topic_has_the_same_records_in_the_same_partitions() {
     let records = br#"{"key": "a", "value": {"n": 9007199254740993, "t": "gr\u00fc\u00dfe"}, "headers": {"h": "x", "n": 1.0}}
 {"key": "a", "value": null}
 
-{"value": "AP8=", "value_encoding": "base64", "partition": 2}
+{"value": "AP8=", "value_encoding": "base64"}
 {"key": "", "value": "text"}
 "#;
     cluster.done(&["publish", "one", "--records"], records);
@@ -322,6 +322,8 @@ fn whole_files_are_single_records() {
             "earliest",
             "--max",
             "3",
+            "--format",
+            "value",
             "--quiet",
         ],
         b"",
