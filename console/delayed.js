@@ -8,6 +8,7 @@ import { clock, counted } from './format.js';
 import { members } from './json.js';
 import { pager } from './pager.js';
 import { keyOf, preview } from './record.js';
+import { hex, parseHex } from './value.js';
 
 /** @param {Topic} topic @param {AbortSignal} signal @param {Permitted} may */
 export function delayed({ name }, signal, may) {
@@ -29,7 +30,9 @@ export function delayed({ name }, signal, may) {
   function query() {
     const typed = key.applied();
     if (!typed) return { path, parameters: [], none: 'No delayed records are pending.' };
-    const accepts = (/** @type {string} */ text) => (keyOf(members(text)) ?? '').toLowerCase().includes(typed.toLowerCase());
+    const bytes = parseHex(typed);
+    const forms = [typed.toLowerCase(), ...(bytes ? [hex(bytes)] : [])];
+    const accepts = (/** @type {string} */ text) => forms.some((form) => (keyOf(members(text)) ?? '').toLowerCase().includes(form));
     return { path, parameters: [], accepts, none: `No delayed record matches the key “${typed}”.` };
   }
 

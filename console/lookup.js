@@ -5,11 +5,11 @@ import { empty, h, put } from './dom.js';
 import { searchForm } from './form.js';
 import { keyField, meanings } from './key.js';
 import { whole } from './record.js';
+import { base64 } from './value.js';
 
 /** Returns a key as unpadded URL-safe base64. @param {Uint8Array} bytes */
 function encoded(bytes) {
-  const base64 = btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(''));
-  return base64.replaceAll('+', '-').replaceAll('/', '_').replaceAll('=', '');
+  return base64(bytes).replaceAll('+', '-').replaceAll('/', '_').replaceAll('=', '');
 }
 
 /** @param {Topic} topic @param {AbortSignal} signal */

@@ -6,6 +6,7 @@ import { form, input, labelled } from './form.js';
 import { clock } from './format.js';
 import { isJson } from './json.js';
 import { whyReadOnly } from './mirror.js';
+import { base64, parseHex } from './value.js';
 
 const EXPECTED = { json: 'JSON.', text: 'Any text.', either: 'JSON, or any text.' };
 
@@ -17,6 +18,10 @@ export function publisher({ name, partition_count: partitions, config }) {
   const tombstone = input('tombstone', { type: 'checkbox', onchange: () => value.toggleAttribute('disabled', tombstone.checked) });
   const more = [labelled('Headers', headers, 'One per line.'), labelled('Partition', input('partition', { type: 'number', min: 0, max: partitions - 1, placeholder: 'by key, or round-robin' }))];
   const delay = labelled('Delay (seconds)', input('delay', { type: 'number', min: 0, step: 'any', placeholder: 'none' }));
+  const choices = ['', 'bytes', 'text'].map((choice) => h('option', choice));
+  const sendAs = labelled('Send it as', h('select', { name: 'send_as' }, ...choices), 'This could be bytes in hexadecimal, or text.');
+  const key = input('key', { placeholder: 'none', oninput: () => sendAs.toggleAttribute('hidden', !parseHex(key.value)) });
+  sendAs.hidden = true;
   const made = form(
     'Publish',
     async (given) => {
@@ -28,14 +33,15 @@ export function publisher({ name, partition_count: partitions, config }) {
       });
       const written = given('tombstone') ? 'null' : asJson(value.value, kindOf(config));
       const isJsonNull = !given('tombstone') && written.trim() === 'null';
-      const rest = JSON.stringify({ key: given('key') || null, headers: Object.fromEntries(pairs), ...(isJsonNull && { json_null: true }) }).slice(1);
+      const rest = JSON.stringify({ ...keyFields(given('key'), given('send_as')), headers: Object.fromEntries(pairs), ...(isJsonNull && { json_null: true }) }).slice(1);
       const ms = Math.round(Number(given('delay')) * 1_000);
       const query = new URLSearchParams({ ...(given('partition') && { partition: given('partition') }), ...(ms && { delay_ms: String(ms) }) });
       const { partition, offset, due_ms: due } = await change('POST', `topics/${name}/publish?${query}`, `{"value":${written},${rest}`);
       return due ? `Scheduled for ${clock(due)}.` : `Stored at ${partition}:${offset}.`;
     },
     labelled('Value', value, hint),
-    labelled('Key', input('key', { placeholder: 'none' })),
+    labelled('Key', key),
+    sendAs,
     h('label.check', tombstone, 'Tombstone: a deletion, in a compacted topic'),
     delay,
     h('details', h('summary', 'Headers, partition'), ...more),
@@ -54,6 +60,14 @@ export function publisher({ name, partition_count: partitions, config }) {
       [reason.hidden, fields.disabled] = [!why, Boolean(why)];
     },
   };
+}
+
+/** A guess would send a tombstone to another key that looks the same. @param {string} typed @param {string} sendAs */
+function keyFields(typed, sendAs) {
+  const bytes = parseHex(typed);
+  if (!bytes || sendAs === 'text') return { key: typed || null };
+  if (!sendAs) throw new Error('Choose whether to send the key as bytes or as text.');
+  return { key: base64(bytes), key_encoding: 'base64' };
 }
 
 /** Returns what a topic's values are. @param {Topic['config']} config @returns {keyof typeof EXPECTED} */

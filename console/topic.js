@@ -32,8 +32,8 @@ export function topic(main, signal, [name, tab = '', partition, offset]) {
     return /** @type {TopicPage} */ ({ topic, may });
   }
 
-  /** The settings tab follows changes itself, and must keep the outcome of its own. @param {TopicPage} page */
-  const identity = ({ topic, may }) => [topic.id, may, tab !== 'settings' && [topic.partition_count, topic.config.compact, topic.config.index_keys]];
+  /** A tab is rebuilt only for the settings that shape it, because that erases what was typed. @param {TopicPage} page */
+  const identity = ({ topic, may }) => [topic.id, may, tab !== 'settings' && topic.partition_count, tab === 'keys' && [topic.config.compact, topic.config.index_keys]];
 
   /** @param {HTMLElement} place @param {TopicPage} page @param {AbortSignal} signal */
   function open(place, page, signal) {

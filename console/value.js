@@ -17,6 +17,9 @@ export function bytesOf(json, encoding) {
 /** @param {Uint8Array} bytes */
 export const hex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, '0')).join(' ');
 
+/** @param {Uint8Array} bytes */
+export const base64 = (bytes) => btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(''));
+
 /** Parses bytes as they are listed (`00 2a`), or after `0x`. Returns nothing for any other text. @param {string} text */
 export function parseHex(text) {
   const digits = /^(?:0x((?:[\da-f]{2})+)|([\da-f]{2}(?: [\da-f]{2})+))$/i.exec(text.trim());

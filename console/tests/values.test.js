@@ -106,10 +106,25 @@ test('a typed null is a value, and only the checkbox deletes a key', async () =>
   const page = await open('topics/flags');
   await page.locator('[name="key"]').fill('a');
   await publish(page, ' null\n', 'Stored at 0:0.');
+  // Compaction could remove the first record if this one had its key.
+  await page.locator('[name="key"]').fill('b');
   await page.getByLabel('Tombstone').check();
   await press(page, 'Publish');
   await sees(page, 'Stored at 0:1.');
   assert.deepEqual(await stored('flags'), ['null', null]);
+});
+
+test('a key that looks like bytes is sent as what the user chooses', async () => {
+  await create({ name: 'binary-keys', compact: true }, []);
+  const page = await open('topics/binary-keys');
+  await page.locator('[name="key"]').fill('00 ff');
+  await publish(page, '1', 'Choose whether to send the key as bytes or as text.');
+  for (const [offset, choice] of ['bytes', 'text'].entries()) {
+    await page.getByLabel('Send it as').selectOption(choice);
+    await publish(page, '1', `Stored at 0:${offset}.`);
+  }
+  const { records } = await (await fetch(new URL('../topics/binary-keys/records?from=0', page.url()))).json();
+  assert.deepEqual([records[0].key, records[1].key], ['AP8=', '00 ff']);
 });
 
 test('malformed JSON is refused where JSON is expected', async () => {
