@@ -30,7 +30,7 @@ pub(super) async fn await_open(
     args: &BackupArgs,
 ) -> Result<(), Failure> {
     let began = Instant::now();
-    let saved: BTreeSet<_> = manifest.topics.iter().map(|it| it.name.clone()).collect();
+    let saved = manifest.topic_names();
     let mut announced = BTreeSet::new();
 
     loop {
