@@ -11,12 +11,13 @@ import { base64, parseHex } from './value.js';
 const EXPECTED = { json: 'JSON.', text: 'Any text.', either: 'JSON, or any text.' };
 
 /** @param {Topic} topic */
-export function publisher({ name, partition_count: partitions, config }) {
+export function publisher({ name, config }) {
   const value = h('textarea', { name: 'value', rows: 6, placeholder: '{"n": 1}', spellcheck: 'false' });
   const headers = h('textarea', { name: 'headers', rows: 2, placeholder: 'source: console', spellcheck: 'false' });
   const hint = h('span', EXPECTED[kindOf(config)]);
   const tombstone = input('tombstone', { type: 'checkbox', onchange: () => value.toggleAttribute('disabled', tombstone.checked) });
-  const more = [labelled('Headers', headers, 'One per line.'), labelled('Partition', input('partition', { type: 'number', min: 0, max: partitions - 1, placeholder: 'by key, or round-robin' }))];
+  const target = input('partition', { type: 'number', min: 0, placeholder: 'by key, or round-robin' });
+  const more = [labelled('Headers', headers, 'One per line.'), labelled('Partition', target)];
   const delay = labelled('Delay (seconds)', input('delay', { type: 'number', min: 0, step: 'any', placeholder: 'none' }));
   const choices = ['', 'bytes', 'text'].map((choice) => h('option', choice));
   const sendAs = labelled('Send it as', h('select', { name: 'send_as' }, ...choices), 'This could be bytes in hexadecimal, or text.');
@@ -51,9 +52,10 @@ export function publisher({ name, partition_count: partitions, config }) {
   return {
     // On a narrow page it would be in the way.
     element: h('details.aside', { open: innerWidth > 860 }, h('summary', 'Publish'), reason, fields),
-    /** Disables the form while the topic is read-only. @param {Topic} seen */
+    /** Follows the topic's settings, and disables the form while it is read-only. @param {Topic} seen */
     show(seen) {
       config = seen.config;
+      target.max = String(seen.partition_count - 1);
       say(hint, value.value ? describe(value.value, kindOf(config)) : EXPECTED[kindOf(config)]);
       const why = whyReadOnly(seen.mirror);
       say(reason, why);

@@ -17,11 +17,12 @@ const FAILURES_SHOWN_MAX = 5;
 
 /** @param {Topic} topic @param {AbortSignal} signal */
 export function search(topic, signal) {
-  const { partition_count: partitions } = topic;
   const place = h('div');
   let replaced = new AbortController();
 
   const comparison = h('select', { name: 'comparison' }, h('option', { value: 'key' }, 'Whole key'), h('option', { value: 'key_prefix' }, 'Key prefix'));
+  const only = input('partition', { type: 'number', min: 0, placeholder: 'all' });
+  const partition = labelled('Partition', only);
   const fields = h(
     'div.fields',
     keyField(),
@@ -29,7 +30,7 @@ export function search(topic, signal) {
     labelled('Header condition', input('header', { placeholder: 'kind=order' }), 'NAME=TEXT, or NAME^=PREFIX. Case-sensitive.'),
     labelled('Value', input('value'), 'Text or bytes that the value contains. Case-sensitive.'),
     labelled('JSON field', input('pointer', { placeholder: '/customer/id' }), 'If set, this field must equal the text.'),
-    partitions > 1 && labelled('Partition', input('partition', { type: 'number', min: 0, max: partitions - 1, placeholder: 'all' })),
+    partition,
     labelled('Start', input('from', { placeholder: 'first record' }), 'An offset or a time, such as 14:30.'),
   );
   const ask = searchForm(
@@ -43,7 +44,13 @@ export function search(topic, signal) {
     fields,
   );
 
-  return h('section.search', h('p.quiet', 'Brokers search the whole topic. A record must meet all conditions.'), ask, place);
+  /** Offers the partitions that were added meanwhile. @param {Topic} seen */
+  function show(seen) {
+    only.max = String(seen.partition_count - 1);
+    partition.hidden = seen.partition_count === 1 && !only.value;
+  }
+
+  return { element: h('section.search', h('p.quiet', 'Brokers search the whole topic. A record must meet all conditions.'), ask, place), show };
 }
 
 /** Reads the form. Brokers check the condition. @param {(name: string) => string} given @returns {Search} */

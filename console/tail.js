@@ -13,7 +13,7 @@ const DRAW_MS = 250;
 
 /** @param {Topic} topic @param {AbortSignal} signal @param {boolean} mayPublish */
 export function tail(topic, signal, mayPublish) {
-  const { name, partition_count: partitions } = topic;
+  const { name } = topic;
   /** @type {'live' | 'paused' | 'history'} */
   let mode = 'paused';
   /** @type {Feed} */
@@ -24,7 +24,7 @@ export function tail(topic, signal, mayPublish) {
   let failure = '';
   let [shownMax, arrived, speed, isDrawn] = [STEP, 0, 0, true];
 
-  const only = input('partition', { type: 'number', min: 0, max: partitions - 1, placeholder: 'Partition', 'aria-label': 'Partition', onchange: changePartition });
+  const only = input('partition', { type: 'number', min: 0, placeholder: 'Partition', 'aria-label': 'Partition', onchange: changePartition });
   const from = input('from', { placeholder: 'From offset or time', 'aria-label': 'From offset or time', size: 17, required: true });
   const jump = searchForm('Go', (given) => showHistory(start(given('from').trim())), from);
   const search = remembered(input('filter', { type: 'search', id: 'search', placeholder: 'Filter loaded records', 'aria-describedby': 'scope', oninput: draw }));
@@ -140,6 +140,13 @@ export function tail(topic, signal, mayPublish) {
     say(toggle, { live: 'Pause', paused: 'Resume', history: 'Back to live' }[mode]);
   }
 
+  /** Offers the partitions that were added meanwhile. @param {Topic} seen */
+  function show(seen) {
+    topic = seen;
+    only.max = String(seen.partition_count - 1);
+    only.hidden = seen.partition_count === 1 && !only.value;
+  }
+
   every(DRAW_MS, signal, async () => {
     speed += (arrived * (1_000 / DRAW_MS) - speed) / 8;
     arrived = 0;
@@ -148,12 +155,12 @@ export function tail(topic, signal, mayPublish) {
     else draw();
   });
 
-  if (partitions > 1) remembered(only);
+  remembered(only);
   jump.className = 'inline';
   // With a start in the address, the form submits itself.
   if (recall('from')) draw();
   else goLive();
-  return h('section', h('div.row', toggle, partitions > 1 && only, jump, search), state, warnings, scope, rows.element, nothing, foot);
+  return { element: h('section', h('div.row', toggle, only, jump, search), state, warnings, scope, rows.element, nothing, foot), show };
 }
 
 /** A table of records, whose rows are reused, and open to show the whole record. @param {Topic} topic @param {() => void} onopen */

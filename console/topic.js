@@ -33,7 +33,7 @@ export function topic(main, signal, [name, tab = '', partition, offset]) {
   }
 
   /** A tab is rebuilt only for the settings that shape it, because that erases what was typed. @param {TopicPage} page */
-  const identity = ({ topic, may }) => [topic.id, may, tab !== 'settings' && topic.partition_count, tab === 'keys' && [topic.config.compact, topic.config.index_keys]];
+  const identity = ({ topic, may }) => [topic.id, may, tab === 'keys' && [topic.config.compact, topic.config.index_keys]];
 
   /** @param {HTMLElement} place @param {TopicPage} page @param {AbortSignal} signal */
   function open(place, page, signal) {
@@ -81,17 +81,24 @@ function tabsOf({ topic: { config }, may }) {
 
 /** @param {string} name @param {TopicPage} page @param {AbortSignal} signal @returns {Tab} */
 function openTab(name, { topic, may }, signal) {
-  if (name === 'search') return { element: search(topic, signal) };
+  if (name === 'search') return search(topic, signal);
   if (name === 'delayed') return { element: delayed(topic, signal, may) };
   if (name === 'keys') return { element: topic.config.compact ? lookup(topic, signal) : keyHistory(topic, signal) };
   if (name === 'partitions') return partitions();
   if (name === 'groups') return { element: groupsOf(topic.name, signal) };
   if (name === 'settings') return { element: settings(topic, signal, may.manage) };
 
-  const records = may.read ? tail(topic, signal, may.publish && !whyReadOnly(topic.mirror)) : empty('You may publish to this topic, but not read it.');
-  if (!may.publish) return { element: records };
-  const { element, show } = publisher(topic);
-  return { element: h('div.two', records, element), show };
+  /** @type {Tab} */
+  const records = may.read ? tail(topic, signal, may.publish && !whyReadOnly(topic.mirror)) : { element: empty('You may publish to this topic, but not read it.') };
+  if (!may.publish) return records;
+  const publish = publisher(topic);
+  return {
+    element: h('div.two', records.element, publish.element),
+    show(seen) {
+      records.show?.(seen);
+      publish.show(seen);
+    },
+  };
 }
 
 /** Shows the record that a link names. @param {Topic} topic @param {Record<string, string>} place @param {AbortSignal} signal @returns {Tab} */
