@@ -25,7 +25,7 @@ function state(topic) {
   const { text, kind } = replication(topic);
   const [mode, problem] = [describeMode(topic.mirror, true), mirrorProblem(topic.mirror)];
   // Beside a mirror's lag, "in sync" would seem to be about its source.
-  const parts = [mode && kind === 'good' ? '' : text, mode, problem.replace(/^(.{60}).+/su, '$1…')];
+  const parts = [mode && kind === 'good' ? '' : text, topic.compact && 'compacted', mode, problem.replace(/^(.{60}).+/su, '$1…')];
   return { text: parts.filter(Boolean).join(' · '), kind: problem && kind === 'good' ? 'warn' : kind };
 }
 

@@ -222,6 +222,8 @@ type TopicRow = {
   name: string;
   partitions: number;
   replication_factor: number;
+  /** Missing from a broker of an earlier release. */
+  compact?: boolean;
   without_leader: number;
   under_replicated: number;
   offsets: number | null;
