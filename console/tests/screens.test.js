@@ -69,7 +69,10 @@ async function populate() {
 }
 
 /** Waits until the page's content has a text. @param {Page} page @param {string} text */
-const shows = (page, text) => eventually(`${page.url()} shows ${text}`, async () => (await content(page)).includes(text));
+async function shows(page, text) {
+  const isShown = await eventually(text, async () => (await content(page)).includes(text)).catch(() => false);
+  if (!isShown) assert.fail(`${page.url()} should show: ${text}\nIt shows: ${await content(page)}`);
+}
 
 /** @param {Page} page */
 const content = async (page) => (await page.locator('main').innerText()).replace(/\s+/g, ' ');
@@ -261,6 +264,30 @@ test('settings follow changes made elsewhere, and an entered value is saved even
     assert.deepEqual([stored[edited], stored.index_keys ?? stored.fair], [value, true]);
   }
   await pages[0].getByRole('link', { name: 'keys' }).waitFor();
+});
+
+test('partitions that are added elsewhere are offered, and what was typed stays', async () => {
+  await topic('growing', numbered(1));
+  const pages = await openTabs(['topics/growing', 'topics/growing/search']);
+  const [records, search] = pages;
+  for (const page of pages) await page.locator('[name="value"]').fill('draft');
+  await cell(records, '0:0').waitFor();
+  for (const page of pages) assert.equal(await page.locator('[name="partition"]:visible').count(), 0);
+
+  await api('PATCH', 'admin/topics/growing', { partitions: 3 });
+  for (const page of pages) {
+    await shows(page, '3 partitions');
+    assert.equal(await page.locator('[name="value"]').inputValue(), 'draft', page.url());
+  }
+
+  await records.getByText('Headers, partition').click();
+  await records.locator('.aside [name="partition"]').fill('2');
+  await press(records, 'Publish');
+  await cell(records, '2:0').waitFor();
+  await enter(records, '[name="partition"]', '1');
+  await shows(records, 'Partition 1 has no records.');
+  await enter(search, '[name="partition"]', '2');
+  await shows(search, 'Finished: 1 matching record.');
 });
 
 test('nothing of a deleted topic or group stays on its pages', async () => {
@@ -456,6 +483,15 @@ test('compaction, the records of jobs, dead letters without workers, and a membe
   await follow(member, 'Topics');
   await follow(member, 'prices');
   await sees(member, 'compacted · you may read');
+});
+
+test('the list of topics marks those that are compacted', async () => {
+  const page = await open(1, 'topics');
+  await page.getByRole('row', { name: /^prices .* in sync · compacted$/ }).waitFor();
+  await page.getByRole('row', { name: /^quiet .* in sync$/ }).waitFor();
+  await enter(page, '#search', 'compacted');
+  const names = await column(page, 'Topic');
+  assert.deepEqual([names.includes('prices'), names.includes('quiet')], [true, false]);
 });
 
 test('brokers decide what is stuck, so a new page knows it, and a quiet time does not count', async () => {

@@ -6,9 +6,9 @@ import assert from 'node:assert/strict';
 
 /** Runs `navigate`, and waits until the view has been replaced. @param {Page} page @param {() => Promise<unknown>} navigate */
 async function change(page, navigate) {
-  const heading = await page.locator('main h1').elementHandle();
+  const former = await page.locator('main > :visible').first().elementHandle();
   await navigate();
-  await heading?.waitForElementState('hidden');
+  await former?.waitForElementState('hidden');
 }
 
 /** Follows a link to another view. @param {Page} page @param {string | import('playwright-core').Locator} link or its exact name */
