@@ -9,6 +9,8 @@ export function dialog(title, ...content) {
   const opened = h('dialog', { 'aria-label': title, onclose: () => opened.remove() }, h('div.title', h('h2', title), close), ...content);
   document.body.append(opened);
   opened.showModal();
+  // Without a field, Close keeps the focus, so that Enter confirms nothing.
+  opened.querySelector('input')?.focus();
   return opened;
 }
 
