@@ -25,7 +25,7 @@ function reasons({ controller, health }, down) {
   return [
     controller === null && 'Topics can’t be changed until a majority of the voters is up.',
     down.length > 0 && `No response from ${down.length > 1 ? 'brokers' : 'broker'} ${down.join(', ')}.`,
-    controller === null && down.length > 0 && 'Publishes and reads can fail in more partitions than are listed here.',
+    controller === null && down.length > 0 && 'Publishes and reads can fail in every partition with a replica on a broker that is down.',
     some(health.partitions_without_leader, 'without a leader'),
     some(health.partitions_below_min_isr, 'with too few in-sync replicas to accept writes'),
     health.partitions_without_disk_space && some(health.partitions_without_disk_space, 'without disk space'),

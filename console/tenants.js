@@ -1,9 +1,12 @@
 // Each tenant's usage beside its quotas. Brokers return only the tenants that the caller may see.
 
 import { get } from './api.js';
+import { lacksController } from './cluster.js';
 import { empty, put, title } from './dom.js';
 import { bytes, count } from './format.js';
 import { list } from './list.js';
+
+const PARTIAL = 'The usage may be too low, because brokers that are down do not report theirs.';
 
 /** @param {number} number */
 const perSecond = (number) => `${bytes(number)}/s`;
@@ -37,7 +40,11 @@ export function tenants(main, signal) {
     columns: ['*Tenant', '*Prefix', ...QUOTAS.map(([, column]) => column)],
     none: () => empty('No tenants to show. Administrators create them with:', 'pubsub tenant set NAME'),
     row,
-    load: async () => ({ entries: await get('admin/tenants', signal) }),
+    load: async () => {
+      /** @type {Tenant[]} */
+      const entries = await get('admin/tenants', signal);
+      return { entries, warning: entries.length && lacksController() ? PARTIAL : '' };
+    },
   });
   put(main, title('Tenants'), all);
 }
