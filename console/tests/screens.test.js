@@ -452,6 +452,9 @@ test('every dialog fits long names, and closes when the user leaves its page', a
     await visit(page, view);
     await press(page, name);
     assert.ok(await page.getByRole('dialog').evaluate((dialog) => dialog.scrollWidth <= dialog.clientWidth), `${name} overflows`);
+    const field = page.locator('dialog input').first();
+    const first = (await field.count()) ? field : button(page, 'Close');
+    assert.ok(await first.evaluate((element) => element === document.activeElement), `${name} starts at its first field, or else at Close`);
     await page.goBack();
     await page.getByRole('heading', { name: 'Tenants' }).waitFor();
     assert.equal(await page.getByRole('dialog').count(), 0, name);
@@ -532,7 +535,7 @@ test('with two of three brokers down, no screen looks healthy', async () => {
   for (const other of [...before, member]) await assertOutage(other);
   await sees(before[0], /Not live|unavailable/);
 
-  for (const [view, text] of Object.entries({ topics: 'prices', 'topics/prices/partitions': 'cannot accept writes', groups: 'may be missing', tenants: 'shop.' })) {
+  for (const [view, text] of Object.entries({ topics: 'prices', 'topics/prices/partitions': 'cannot accept writes', groups: 'may be missing', tenants: 'The usage may be too low' })) {
     await visit(page, view);
     await shows(page, text);
     await assertOutage(page);
