@@ -8,6 +8,8 @@
 #   guides                The programs of the guides: Django, an outbox, Spring Boot and Go (NAME=part of a name)
 #   examples              The examples and `pubsub work --post`
 #   generated-clients     Go and TypeScript clients that are generated from the OpenAPI description
+#   azure                 Backups in Azurite, the emulator of Azure Blob Storage
+#   gcs                   Backups in fake-gcs-server, an emulator of Google Cloud Storage
 #   kind-sequence         Changes and faults of managed brokers in a seeded order (SEED=1, STEPS=30, TOOL=helm or kubectl)
 #   fuzz                  Responses against the OpenAPI description (EXAMPLES=n per route, SEED=n)
 #   macos                 A type check of the program for Apple silicon, on Linux
@@ -44,6 +46,7 @@ suite=${1:-}
 case $suite in
 clients | console | sqs | examples | generated-clients) "scripts/$suite.sh" ;;
 guides) scripts/guides.sh "${NAME:-}" ;;
+azure | gcs) scripts/stores.sh "$suite" ;;
 client-compatibility) scripts/clients.sh compatibility ;;
 kind-sequence) tests/kind/test.sh --quick "sequence::${TOOL:-}" ;;
 fuzz) SEED=${SEED:-1} EXAMPLES=${EXAMPLES:-50} scripts/fuzz.sh ;;
