@@ -226,6 +226,8 @@ class GroupPartition(TypedDict):
     missed: NotRequired[int]
     consumer_id: str | None
     stuck: bool
+    #: For how long records have waited while the group made no progress. Absent below 30 s.
+    stalled_ms: NotRequired[int]
 
 
 class Blocked(TypedDict):
