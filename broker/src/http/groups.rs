@@ -81,6 +81,8 @@ pub(crate) async fn unsubscribe(State(app): State<App>, whole: Whole) -> Service
 /// Commits the offset of the last processed record.
 #[utoipa::path(
     post, path = "/commit", tag = "read", request_body = CommitRequest,
+    params(("X-Pubsub-Read-Ms" = Option<i64>, Header, description = "This header of the poll that returned the \
+        record. The commit then covers no newer record that has taken a lost one's offset")),
     responses(
         (status = 200, description = "The offset is stored durably on every in-sync \
             replica", body = Committed),

@@ -69,6 +69,8 @@ pub(crate) struct About<'a> {
             MEMBER_FENCED"),
         ("from_offset" = Option<String>, Query, description = "Start here instead of after the committed offset: an offset, or \
             `partition:offset,…`"),
+        ("X-Pubsub-Read-Ms" = Option<String>, Header, description = "With `from_offset`: this header of the \
+            response that led to it, or `partition:time,…`"),
         ("max_records" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Maximum number of records; default 100"),
         ("max_bytes" = Option<u64>, Query, minimum = 1, description = "Approximate maximum size in bytes; at least one record is returned"),
         ("timeout_ms" = Option<u64>, Query, minimum = 0, maximum = 60000, description = "How long to wait for a record, in \

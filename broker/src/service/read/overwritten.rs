@@ -31,8 +31,8 @@ const VERIFY_PAUSE: Duration = Duration::from_secs(1);
 pub(super) struct KnownLosses {
     known: Arc<Losses>,
     current: watch::Receiver<Arc<Losses>>,
-    /// When [`Self::take_new`] last found nothing.
-    pub(super) quiet_ms: i64,
+    /// When [`Self::take_new`] last found nothing. The trusted clock would cost every event a lock.
+    quiet_at: Instant,
 }
 
 /// A reader's offsets from before a possible loss. Until they are verified, its ids and positions
@@ -59,8 +59,14 @@ impl KnownLosses {
         Self {
             known,
             current,
-            quiet_ms: trusted_ms(),
+            quiet_at: Instant::now(),
         }
+    }
+
+    /// Returns the last time at which no new loss was known, in milliseconds since 1970.
+    pub(super) fn quiet_ms(&self) -> i64 {
+        let since_ms = self.quiet_at.elapsed().as_millis();
+        trusted_ms().saturating_sub(since_ms.try_into().unwrap_or(i64::MAX))
     }
 
     /// Returns what must be verified before a stream resumes from `id`.
@@ -153,7 +159,7 @@ impl KnownLosses {
     /// Returns those of `topics` that have had an unclean election since the last call.
     pub(super) fn take_new(&mut self, topics: impl Iterator<Item = TopicId>) -> Vec<TopicId> {
         if !self.current.has_changed().unwrap_or(false) {
-            self.quiet_ms = trusted_ms();
+            self.quiet_at = Instant::now();
             return Vec::new();
         }
 
@@ -267,7 +273,20 @@ async fn find_resume(
     }
     let start = Start::Timestamp(written_ms.saturating_add(1));
     let first_new = find_offset(service, topic, partition, start).await?;
-    Ok(Some(first_new.min(log_end).min(next)))
+    // A reader that went back over compacted offsets would not be told of their expired tombstones.
+    let page = read(service, topic, (partition, first_new)).await?;
+    let first_record = page.records().next().map_or(first_new, |it| it.offset);
+    Ok(Some(first_record.min(log_end).min(next)))
+}
+
+async fn read(
+    service: &Service,
+    topic: &Topic,
+    (partition, offset): (u32, Offset),
+) -> ServiceResult<Page> {
+    let reading = Reading::exact(service, std::slice::from_ref(topic), &SYSTEM);
+    let cursor = Cursor::of_reader(topic.id, partition, offset, -1);
+    Ok(reading.leased_page(cursor, Instant::now()).await?.0)
 }
 
 /// Returns the end of a log, and whether the offsets before `next` may have been written after
@@ -278,15 +297,9 @@ async fn inspect_log(
     (partition, next): (u32, Offset),
     written_ms: i64,
 ) -> ServiceResult<(Offset, bool)> {
-    let reading = Reading::exact(service, std::slice::from_ref(topic), &SYSTEM);
-    let read = async |offset| -> ServiceResult<Page> {
-        let cursor = Cursor::of_reader(topic.id, partition, offset, -1);
-        Ok(reading.leased_page(cursor, Instant::now()).await?.0)
-    };
-
-    let mut page = read(next - 1).await?;
+    let mut page = read(service, topic, (partition, next - 1)).await?;
     if page.log_start == next {
-        page = read(next).await?;
+        page = read(service, topic, (partition, next)).await?;
     }
 
     // A log that starts after `next` causes a gap of its own.

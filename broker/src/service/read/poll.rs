@@ -136,7 +136,7 @@ impl<'a> Poll<'a> {
             }
             check_offsets(&self.topics, &filled)?;
             self.note_deleted(&filled);
-            Box::pin(self.note_expired_tombstones(&filled)).await;
+            self.note_expired_tombstones(&filled).await;
             if let Some(position) = &mut self.position {
                 for (cursor, page) in &filled.pages {
                     position.set(cursor.at.topic, page.partition, Some(page.from));

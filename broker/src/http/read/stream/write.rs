@@ -329,6 +329,7 @@ mod tests {
             grown: false,
             created: None,
             tombstones_expired_ms: None,
+            key_space: None,
             has_redrives: false,
             mirroring: Default::default(),
         });

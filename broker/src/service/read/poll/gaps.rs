@@ -55,7 +55,13 @@ impl Poll<'_> {
                 && Expiry::of(&topic.entry).outdates(read_ms, trusted_ms())
                 && !self.gaps.contains(&topic.gap(GapReason::Compacted))
                 && passes_removed()
-                && may_lack_tombstones(service, topic, *cursor, Some(page.replica)).await
+                && Box::pin(may_lack_tombstones(
+                    service,
+                    topic,
+                    *cursor,
+                    Some(page.replica),
+                ))
+                .await
             {
                 self.gaps.insert(topic.gap(GapReason::Compacted));
             }

@@ -88,7 +88,7 @@ impl Follower {
     /// Has a lane's positions verified before they are used again.
     fn doubt_positions(&mut self, lane: usize) {
         self.abandon_tails();
-        let (topic, quiet_ms) = (self.lanes[lane].topic.id, self.losses.quiet_ms);
+        let (topic, quiet_ms) = (self.lanes[lane].topic.id, self.losses.quiet_ms());
         let timed = |(partition, next)| (TopicPartition { topic, partition }, (next, quiet_ms));
         let offsets = self.lanes[lane].positions().into_iter().map(timed);
 
