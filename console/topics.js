@@ -2,7 +2,7 @@
 
 import { goAfter } from './address.js';
 import { change, get, SLOW_MS } from './api.js';
-import { healthy, lacksController, rejectsWrites, watch } from './cluster.js';
+import { healthy, rejectsWrites, watch } from './cluster.js';
 import { dialog } from './dialog.js';
 import { button, empty, h, put, title } from './dom.js';
 import { form, input, labelled } from './form.js';
@@ -12,11 +12,10 @@ import { list } from './list.js';
 import { describeMode, mirrorProblem } from './mirror.js';
 
 /** @param {TopicRow} topic @returns {Told} */
-function replication({ name, partitions, without_leader: lost, under_replicated: behind, offsets }) {
-  // Without a controller, the counts leave out the partitions of failed brokers.
-  if (lost) return { text: `${lacksController() && lost < partitions ? 'at least ' : ''}${lost} without leader`, kind: 'bad' };
+function replication({ name, without_leader: lost, under_replicated: behind, below_min_isr: below, offsets }) {
+  if (lost) return { text: `${lost} without leader`, kind: 'bad' };
   if (offsets === null) return { text: 'leader not responding', kind: 'bad' };
-  if (rejectsWrites(name)) return { text: 'rejects writes', kind: 'bad' };
+  if (below || rejectsWrites(name)) return { text: 'rejects writes', kind: 'bad' };
   return behind ? { text: `${behind} under-replicated`, kind: 'warn' } : healthy('in sync');
 }
 

@@ -226,6 +226,7 @@ type TopicRow = {
   compact?: boolean;
   without_leader: number;
   under_replicated: number;
+  below_min_isr?: number;
   offsets: number | null;
   bytes: number | null;
   group_count: number;

@@ -521,7 +521,12 @@ test('with two of three brokers down, no screen looks healthy', async () => {
   await sees(before[1], 'Running');
   const [page, member] = [await open(1, ''), await open(1, 'topics', MEMBER_TOKEN)];
   await sees(member, 'in sync');
-  await Promise.all([cluster.kill(2), cluster.kill(3)]);
+
+  // A broker that is down stays among the in-sync replicas that a topic cannot do without.
+  await api('POST', 'admin/topics?wait=ready', { name: 'shop.strict', rf: 3, min_isr: 3, owner_id: 1 });
+  await cluster.kill(3);
+  await sees(member, 'rejects writes');
+  await cluster.kill(2);
 
   await page.getByRole('heading', { name: 'No controller' }).waitFor();
   await sees(page, '1 of 3 brokers');

@@ -6,7 +6,7 @@ use crate::service::context::Context;
 use crate::service::error::ServiceResult;
 use crate::service::monitoring::console::groups::{GroupReport, visible_groups};
 use crate::service::{Service, mirror};
-use pubsub_core::control::image::{PartitionEntry, TopicEntry};
+use pubsub_core::control::image::{Image, PartitionEntry, TopicEntry};
 use pubsub_core::control::rebalance::Sizes;
 use pubsub_core::ids::{BrokerId, GroupId, TopicId, TopicName, TopicPartition};
 use pubsub_core::mirror::Status;
@@ -31,8 +31,11 @@ struct TopicRow {
     name: TopicName,
     partitions: usize,
     replication_factor: u32,
+    compact: bool,
     without_leader: usize,
     under_replicated: usize,
+    /// The partitions that reject writes, because too few in-sync replicas are up.
+    below_min_isr: usize,
     /// The number of retained offsets, or `None` if it is unknown for a partition.
     offsets: Option<u64>,
     /// The stored size of one replica of each partition, or `None` if it is unknown for a partition.
@@ -80,7 +83,7 @@ pub(crate) async fn topic_rows(service: &Service, cx: &Context) -> ServiceResult
     };
     let rows = topics
         .into_iter()
-        .map(|(id, entry)| topic_row(service, id, entry, &reported, mirror::status(&image, id)));
+        .map(|(id, entry)| topic_row(service, &image, id, entry, &reported));
     Ok(TopicRows {
         topics: rows.collect(),
         groups_complete,
@@ -89,33 +92,40 @@ pub(crate) async fn topic_rows(service: &Service, cx: &Context) -> ServiceResult
 
 fn topic_row(
     service: &Service,
+    image: &Image,
     id: TopicId,
     entry: &TopicEntry,
     reported: &Reported,
-    mirror: Option<Status>,
 ) -> TopicRow {
     let partitions = || partitions_of(id, entry);
-    let without_leader = partitions()
-        .filter(|(at, partition)| service.reported_leader(*at, partition).is_none())
-        .count();
-    let under_replicated = partitions()
-        .filter(|(_, partition)| partition.isr.len() < partition.replicas.len())
-        .count();
+    // A broker that is down stays in an ISR that must not shrink, and without a controller it even
+    // stays the leader.
+    let is_up = |id: &BrokerId| image.is_alive(*id) && !service.is_cut_from(*id);
+    let leaders = partitions().map(|(at, it)| service.reported_leader(at, it));
+    let without_leader = leaders.filter(|it| !it.as_ref().is_some_and(is_up)).count();
+    let (mut under_replicated, mut below_min_isr) = (0, 0);
+    for partition in &entry.partitions {
+        let in_sync = partition.isr.iter().filter(|id| is_up(id)).count();
+        under_replicated += usize::from(in_sync < partition.replicas.len());
+        below_min_isr += usize::from(in_sync < partition.floor(&entry.config) as usize);
+    }
     let groups = reported.groups.get(&id).map_or(&[][..], Vec::as_slice);
 
     TopicRow {
         name: entry.name.clone(),
         partitions: entry.partitions.len(),
         replication_factor: entry.config.replication_factor,
+        compact: entry.config.compact,
         without_leader,
         under_replicated,
+        below_min_isr,
         offsets: partitions().map(|(at, _)| reported.offsets(at)).sum(),
         bytes: partitions()
             .map(|(at, partition)| reported.bytes(at, partition))
             .sum(),
         group_count: groups.len(),
         groups: groups.iter().take(GROUPS_NAMED_MAX).cloned().collect(),
-        mirror,
+        mirror: mirror::status(image, id),
     }
 }
 
