@@ -3,9 +3,11 @@
 
 mod failures;
 mod marks;
+mod transactions;
 
 pub use failures::FailureHashes;
 pub use marks::{Marks, Span};
+pub use transactions::{TransactionPage, TransactionPiece, TransactionRole};
 
 use crate::ids::{ConsumerId, GroupId, Offset, Reader, TopicName};
 use crate::limits::{
@@ -27,6 +29,9 @@ pub const WITH_DISCARDED_HEADER: &str = "x-pubsub-with-discarded";
 /// Request header of an export of progress. With the value `true`, the entries include those with
 /// a [`Progress::part`] above 0, which clients of release 0.4.0 cannot parse.
 pub const WITH_PARTS_HEADER: &str = "x-pubsub-with-parts";
+/// Request header of an export of records. With the value `true`, a batch is preceded by the
+/// receipts of its idempotency keys.
+pub const WITH_KEYS_HEADER: &str = "x-pubsub-with-keys";
 /// Response header of an export: the first offset that the partition retains.
 pub const LOG_START_HEADER: &str = "x-pubsub-log-start";
 /// Response header of an export: the offset at which the next page starts.
@@ -120,8 +125,7 @@ pub fn batches_to_import(
                 most: IMPORT_BATCHES_MAX,
             });
         }
-        let batch = imported_batch(body.clone(), index)?;
-        body = body.split_off(batch.bytes().len());
+        let batch = checked(Batch::take_from_link(&mut body), index)?;
         if batch.base_offset() < next || batch.end_offset() > OFFSET_END {
             return Err(ImportError::Offsets);
         }
@@ -144,9 +148,13 @@ pub fn batches_to_import(
 /// # Errors
 /// Fails if the batch is corrupt, or is not of a kind that brokers store.
 pub fn imported_batch(bytes: Bytes, index: usize) -> Result<Batch, ImportError> {
-    let batch = Batch::decode(bytes).and_then(|batch| batch.check_stored().map(|()| batch));
-    batch
-        .map(|batch| batch.without_producer())
+    checked(Batch::decode(bytes), index)
+}
+
+fn checked(decoded: Result<Batch, BatchError>, index: usize) -> Result<Batch, ImportError> {
+    decoded
+        .and_then(|batch| batch.check_stored().map(|()| batch))
+        .map(|batch| batch.keeping_receipts(|batch| batch.without_producer()))
         .map_err(|error| ImportError::Batch { index, error })
 }
 
@@ -412,6 +420,9 @@ impl Progress {
 pub struct ProgressPage {
     /// May be empty even if more pages follow.
     pub progress: Vec<Progress>,
+    /// The topics that the caller may read, and that have entries of groups or consumers which it may not.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub withheld: Vec<String>,
     /// The cursor of the next page; `null` after the last one.
     pub next: Option<u64>,
 }
@@ -438,6 +449,7 @@ impl ProgressPage {
             if bytes + size > POLL_BYTES_MAX && position > start && !progress.is_empty() {
                 let page = Self {
                     progress: std::mem::take(&mut progress),
+                    withheld: Vec::new(),
                     next: Some(cursor(partition, position)),
                 };
                 pages.insert(cursor(partition, start), page);
@@ -449,7 +461,14 @@ impl ProgressPage {
         }
 
         let next = cursor_after(partition);
-        pages.insert(cursor(partition, start), Self { progress, next });
+        pages.insert(
+            cursor(partition, start),
+            Self {
+                progress,
+                withheld: Vec::new(),
+                next,
+            },
+        );
         pages
     }
 }
@@ -478,6 +497,9 @@ pub struct DelayedBatch {
     pub publish_id: Option<uuid::Uuid>,
     /// An uncompressed record batch, in Base64.
     pub batch: String,
+    /// The receipt of the publish's idempotency key, in Base64. Importing it requires feature level 11 and an administrator.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub receipt: Option<String>,
 }
 
 impl DelayedBatch {
@@ -493,6 +515,7 @@ impl DelayedBatch {
             keyed_among: None,
             publish_id: None,
             batch: STANDARD.encode(batch),
+            receipt: None,
         }
     }
 

@@ -29,6 +29,14 @@ impl KeyHash {
         Self(words(named.chain_update([0]).chain_update(key)))
     }
 
+    /// Converts the hash of a key in the topic `from` to the one that its copy `to` uses, or back.
+    /// They differ, because one broker can hold both topics. [`Self::turn`] stays the same.
+    #[must_use]
+    pub fn moved(self, from: TopicId, to: TopicId) -> Self {
+        let (high, low) = Uuid::from_u128(from.0.as_u128() ^ to.0.as_u128()).as_u64_pair();
+        Self([self.0[0] ^ high ^ low, self.0[1]])
+    }
+
     /// Returns a number derived from this hash. It selects the partition for the request's records
     /// that have no record key.
     pub fn turn(self) -> u32 {
@@ -169,7 +177,7 @@ pub struct Receipts {
     pub topic: TopicId,
     /// The batch's first offset when it was appended.
     pub base_offset: Offset,
-    /// The batch's timestamp, in milliseconds since 1970.
+    /// The batch's timestamp, in milliseconds since 1970. It is 0 in a publisher's [`Claim`].
     pub timestamp_ms: i64,
     /// How much of the deduplication window is left, in milliseconds. It is a duration, so that
     /// brokers need not agree on the time.

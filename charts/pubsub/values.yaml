@@ -370,7 +370,8 @@ backup:
   # What happens if a backup is due while the last one has not ended. Replace stops that one and resumes it in a new pod. Forbid
   # skips the new one, so a pod that cannot start blocks all backups until you delete its Job.
   concurrencyPolicy: Replace
-  # Where the backups are stored: s3://BUCKET/PREFIX. Required with a schedule. Give each release its own prefix.
+  # Where the backups are stored: s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX. Required with a schedule. Give
+  # each release its own prefix. Set Azure's and Google's variables in extraEnv.
   destination: ""
   # URL of an S3-compatible server. Defaults to Amazon S3.
   endpoint: ""
@@ -384,6 +385,8 @@ backup:
   # Name of a Secret with the key backup-key (openssl rand -base64 32). If empty, backups are not encrypted. Keep a copy of the key
   # outside the cluster.
   encryptionSecret: ""
+  # Back up without encryptionSecret although records are encrypted at rest.
+  allowUnencrypted: false
   # Delete backups that are older than this, except the newest one. If null, none are deleted.
   keep: 30d
   # Alert when no backup has succeeded for this long. Requires metrics.prometheusRule.enabled.

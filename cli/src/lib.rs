@@ -23,6 +23,7 @@ mod publish;
 mod quota;
 mod restore;
 mod signals;
+mod snapshot;
 mod subscribe;
 mod tenant;
 mod token;

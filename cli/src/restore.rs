@@ -1,42 +1,43 @@
 //! `pubsub restore`: restores a backup from `pubsub backup` into another cluster.
 
-mod fill;
 mod import;
 mod owners;
+mod progress;
 mod queues;
-mod redrives;
 mod state;
 mod topics;
 
 use crate::backup::{
-    AT_ONCE, Bucket, FORMAT_PLAIN, Failures, Manifest, Missing, Origin, SavedGroup, SavedTopic,
-    StorageArgs, Verifier, catalog, is_unsupported, progress, salvage, shown, warn_of_omissions,
+    AT_ONCE, Failures, Manifest, Missing, Origin, Repository, SavedGroup, SavedTopic, StorageArgs,
+    Verifier, catalog, files, progress as progress_bar, salvage, shown, warn_of_omissions,
 };
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, table};
 use crate::signals::say;
+use crate::snapshot;
 use clap::Args;
-use fill::Fill;
 use futures::StreamExt;
 use import::Import;
 use owners::Namespaces;
+use progress::ProgressImport;
 use pubsub_client::Client;
 use pubsub_client::backup::Backup;
 use pubsub_client::transport::CallError;
-use pubsub_core::ids::{Offset, TopicName};
+use pubsub_core::feature::Feature;
+use pubsub_core::ids::TopicName;
 use pubsub_core::limits::REPLICATION_FACTOR_MAX;
 use pubsub_core::wire::error::ProblemCode;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 pub(crate) const EXAMPLES: &str = "\
 Examples:
-  pubsub restore backup-monday --dry-run         verify the files and list their contents
-  pubsub restore backup-monday --brokers http://new-cluster:8081
-  pubsub restore backup-monday --topic orders --rf 1
+  pubsub restore backups --dry-run               verify the files and list their contents
+  pubsub restore backups --brokers http://new-cluster:8081
+  pubsub restore backups --topic orders --rf 1
   pubsub restore s3://backups/prod --topic orders --as orders-copy
 
 Restore into a cluster that does not have the backup's topics yet. Start producers and consumers only after
@@ -56,10 +57,10 @@ cannot be filled later, so prefer a complete and intact backup";
 /// Arguments of `pubsub restore`.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// The directory or the s3://BUCKET/PREFIX that `pubsub backup` wrote
+    /// The directory or URL that `pubsub backup` wrote
     #[arg(value_name = "SOURCE")]
     dir: PathBuf,
-    /// With s3://: restore this backup, as `pubsub backups list` names it [default: the newest]
+    /// Restore this backup, as `pubsub backups list` names it [default: the newest]
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
     /// Restore only this topic, or those that match a pattern with *, and their dead-letter topics. Repeat the option for more.
@@ -109,15 +110,6 @@ struct RestoredTopic {
     records: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     delayed_records: Option<u64>,
-    /// The partitions whose restored records have lower offsets than in the backup, each with the
-    /// difference.
-    moved: Vec<MovedPartition>,
-}
-
-#[derive(Debug, Serialize)]
-struct MovedPartition {
-    partition: u32,
-    by: Offset,
 }
 
 #[derive(Debug, Serialize)]
@@ -134,10 +126,6 @@ struct Restored {
 #[derive(Clone, Copy)]
 struct Target<'a> {
     topic: &'a SavedTopic,
-    /// Whether the topic is restored by publishing its records as new records, because the import
-    /// API cannot be used. The restored offsets then start at 0, and the records get new
-    /// timestamps.
-    republished: bool,
     /// Whether the topic already exists and has an owner, such as the operator. The owner's
     /// settings are kept.
     owned: bool,
@@ -159,23 +147,23 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
     if args.rename.is_some() && args.topics.len() != 1 {
         return Err(Failure::usage("--as needs exactly one --topic"));
     }
-    let bucket = Bucket::at(&args.dir, &args.storage)?;
+    let is_repository = !files::holds_backup(&args.dir);
+    let repository = Repository::at(&args.dir, &args.storage)?;
     let mut again = "to resume the restore, run the same command again".to_owned();
-    let (origin, mut manifest) = match &bucket {
-        Some(bucket) => {
-            let (id, manifest) = catalog::choose(bucket, args.backup.as_deref()).await?;
-            if args.backup.is_none() {
-                again = format!("{again} with --backup {id}");
-            }
-            if !args.quiet {
-                say(&format!("[info] reading backup {id}"));
-            }
-            (Origin::Bucket(bucket), manifest)
+    let (origin, mut manifest) = if is_repository {
+        let (id, manifest) = catalog::choose(&repository, args.backup.as_deref()).await?;
+        if args.backup.is_none() {
+            again = format!("{again} with --backup {id}");
         }
-        None if args.backup.is_some() => {
-            return Err(Failure::usage("--backup applies only to s3:// URLs"));
+        if !args.quiet {
+            say(&format!("[info] reading backup {id}"));
         }
-        None => (Origin::Directory(&args.dir), finished_manifest(&args.dir)?),
+        (Origin::Repository(&repository), manifest)
+    } else if args.backup.is_some() || repository.is_encrypted() {
+        let text = "the directory holds one unencrypted backup from before 0.6.0";
+        return Err(Failure::usage(text).hint("restore it without --backup and without a key"));
+    } else {
+        (Origin::Files(&args.dir), files::manifest(&args.dir)?)
     };
     let selected = manifest.matching(&args.topics)?;
     match &args.rename {
@@ -202,7 +190,7 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
 
     let topic_names: Vec<_> = manifest.topics.iter().map(|it| it.name.clone()).collect();
     let bytes = manifest.files().map(|file| file.bytes).sum();
-    let bar = progress(
+    let bar = progress_bar(
         args.quiet,
         Some(bytes),
         "{bar:30} checking {bytes} of {total_bytes}, {eta} left",
@@ -235,7 +223,7 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
         "the restore is partial"
     };
 
-    let is_damaged = bucket.as_ref().is_some_and(Bucket::is_damaged);
+    let is_damaged = repository.is_damaged();
     let with_remedy = |failure: Failure| {
         if is_damaged {
             failure.hint(catalog::FULL_HINT)
@@ -259,41 +247,23 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
     Err(with_remedy(failure))
 }
 
-fn is_over_quota(error: &CallError) -> bool {
-    error
-        .problem()
-        .is_some_and(|problem| problem.code() == ProblemCode::QuotaExceeded)
-}
-
-fn finished_manifest(dir: &Path) -> Result<Manifest, Failure> {
-    let nothing = || Failure::usage(format!("{} holds no backup", dir.display()));
-    let manifest = Manifest::load(dir)?
-        .ok_or_else(|| nothing().hint("specify the directory that `pubsub backup` wrote"))?;
-    if manifest.finished.is_none() {
-        let text = format!("the backup in {} is incomplete", dir.display());
-        return Err(Failure::local(text).hint(format!(
-            "`pubsub backup {}` completes the backup",
-            dir.display()
-        )));
-    }
-    Ok(manifest)
-}
-
 impl<'a> Restore<'a> {
-    /// Returns whether the cluster still responds and, if the backup is in a bucket, whether the
-    /// bucket does too.
+    /// Returns whether the cluster and the storage still respond.
     async fn can_continue(&self) -> bool {
-        !matches!(self.origin, Origin::Bucket(bucket) if bucket.has_failed())
+        !matches!(self.origin, Origin::Repository(it) if it.has_failed())
             && Failures::can_continue(&self.client).await
     }
 
     /// Restores everything, and returns a summary of the parts that completed. Returns `None` if
     /// the cluster cannot take the backup, or stopped responding.
     async fn all(&self, failures: &mut Failures) -> Option<Restored> {
-        if let Err(failure) = self.require_feature_level().await {
-            failures.add_about("import".to_owned(), failure);
-            return None;
-        }
+        let progress = &match self.require_feature_level().await {
+            Ok(level) => ProgressImport::new(&self.client, level >= Feature::Release0_6.level()),
+            Err(failure) => {
+                failures.add_about("import".to_owned(), failure);
+                return None;
+            }
+        };
 
         let admin = self.client.admin();
         let is_copy = self.args.rename.is_some();
@@ -327,7 +297,7 @@ impl<'a> Restore<'a> {
                 (
                     target,
                     groups,
-                    self.finish(*target, groups, namespaces).await,
+                    self.finish(*target, groups, progress, namespaces).await,
                 )
             }
         });
@@ -374,11 +344,9 @@ impl<'a> Restore<'a> {
         Some(restored)
     }
 
-    /// Checks that the cluster can store everything that a backup in an extended format holds.
-    async fn require_feature_level(&self) -> Result<(), Failure> {
-        let Some(level) = self.manifest.feature_level() else {
-            return Ok(());
-        };
+    /// Checks that the cluster can store everything that the backup holds. Returns its feature level.
+    async fn require_feature_level(&self) -> Result<u16, Failure> {
+        let level = self.manifest.required_level();
 
         // The check needs a topic that the token may import into, but the topic need not exist. The
         // last name is for a backup without topics. A token that may use none of the names cannot
@@ -392,97 +360,52 @@ impl<'a> Restore<'a> {
             match error.problem_code() {
                 Some(ProblemCode::TopicNotFound | ProblemCode::UnexpectedEnd) => break,
                 Some(ProblemCode::Forbidden | ProblemCode::QuotaExceeded) => {}
-                code if code == Some(ProblemCode::ValidationFailed) || is_unsupported(&error) => {
+                Some(ProblemCode::ValidationFailed | ProblemCode::Unsupported) => {
                     return Err(Failure::from(error).hint(format!(
-                        "nothing was restored: a backup of format version {} needs feature level {level}. Upgrade \
-                         all brokers to a version that has it, and retry ten minutes later",
-                        self.manifest.version
+                        "nothing was restored: this backup needs feature level {level}. Upgrade all \
+                         brokers to a version that has it, and retry ten minutes later"
                     )));
                 }
                 _ => return Err(error.into()),
             }
         }
-        Ok(())
+        Ok(snapshot::topics(&self.client, false).await?.feature_level)
     }
 
-    /// Determines how each topic can be restored, and creates the topic.
+    /// Creates the topics.
     async fn prepare(&self, failures: &mut Failures) -> Option<Vec<Target<'a>>> {
         let backup = Backup::new(&self.client);
         let mut targets = Vec::new();
-        let mut new_topics = BTreeSet::new();
-        let mut too_old = false;
-        let is_plain = self.manifest.version == FORMAT_PLAIN;
         let dead_letter_topics = self
             .manifest
             .dead_letter_topics(&self.manifest.topic_names());
         for topic in &self.manifest.topics {
             let holds_dead_letters = dead_letter_topics.contains(&topic.name);
-            // Probe with an empty import. It changes nothing, but its result shows whether the
-            // brokers support imports and whether the token may use them.
-            let probe = if too_old {
-                Ok(())
-            } else {
-                backup.import(&topic.name, 0, 0..0, &[]).await
-            };
-            let is_absent =
-                |error: &CallError| error.problem_code() == Some(ProblemCode::TopicNotFound);
-            if probe.as_ref().err().is_none_or(is_absent) {
-                new_topics.insert(topic.name.as_str());
-            }
-            let republished = match probe {
-                Ok(()) => Ok(too_old),
-                Err(error) if is_unsupported(&error) && !is_plain => {
-                    let hint = "restoring this backup requires broker version 0.3.0 or later; if you just upgraded \
-                        the brokers, retry in ten minutes";
-                    failures.add_about("import".to_owned(), Failure::from(error).hint(hint));
-                    return None;
+            // An empty import changes nothing, but shows whether the token may import. A quota does
+            // not matter yet, because an earlier run may have restored all records.
+            let harmless = [
+                ProblemCode::TopicNotFound,
+                ProblemCode::UnexpectedEnd,
+                ProblemCode::QuotaExceeded,
+            ];
+            let created = match backup.import(&topic.name, 0, 0..0, &[]).await {
+                Err(error)
+                    if !error
+                        .problem_code()
+                        .is_some_and(|it| harmless.contains(&it)) =>
+                {
+                    Err(error.into())
                 }
-                Err(error) if is_unsupported(&error) => {
-                    too_old = true;
-                    Ok(true)
-                }
-                // Do not fail on a quota error yet. An earlier run may already have restored all of
-                // the topic's records, in which case nothing more has to be written.
-                Err(error) if is_over_quota(&error) => Ok(false),
-                Err(error) => match error.problem_code() {
-                    Some(ProblemCode::TopicNotFound | ProblemCode::UnexpectedEnd) => Ok(false),
-                    Some(ProblemCode::Forbidden) if is_plain => Ok(true),
-                    _ => Err(Failure::from(error)),
-                },
-            };
-            let created = match republished {
-                Ok(republished) => topics::create(
-                    &self.client,
-                    topic,
-                    self.args.rf,
-                    !republished,
-                    holds_dead_letters,
-                )
-                .await
-                .map(|owned| Target {
-                    topic,
-                    republished,
-                    owned,
-                }),
-                Err(failure) => Err(failure),
+                _ => topics::create(&self.client, topic, self.args.rf, holds_dead_letters).await,
             };
             match created {
-                Ok(target) => targets.push(target),
+                Ok(owned) => targets.push(Target { topic, owned }),
                 Err(failure) => {
                     failures.add(&topic.name, failure);
                     self.can_continue().await.then_some(())?;
                 }
             }
         }
-        if targets.iter().any(|target| target.republished) {
-            say(
-                "[WARN] the records are restored by publishing them as new records, so they get new timestamps and \
-                 their offsets start at 0. To keep \
-                 the original timestamps and offsets, you need the `manage` permission, and the brokers must have \
-                 been running 0.3.0 or later for ten minutes",
-            );
-        }
-        redrives::warn_of_earlier(&backup, &new_topics).await;
         Some(targets)
     }
 
@@ -500,39 +423,18 @@ impl<'a> Restore<'a> {
         let offsets = logs().map(|(_, log)| log.end - log.start).sum();
         let template = "{bar:30} {pos} of {len} offsets restored, {per_sec}, {eta} left";
         let origin = self.origin;
-        let bar = &progress(self.args.quiet, Some(offsets), template);
-        let fills = logs().map(
-            |(
-                &Target {
-                    topic, republished, ..
-                },
+        let bar = &progress_bar(self.args.quiet, Some(offsets), template);
+        let fills = logs().map(|(&Target { topic, .. }, log)| async move {
+            let import = Import {
+                origin,
+                topic: &topic.name,
                 log,
-            )| async move {
-                let filled = if republished {
-                    Fill::new(
-                        origin,
-                        (topic, log),
-                        self.client.partition_log(&topic.name, log.partition),
-                        bar,
-                    )
-                    .run()
-                    .await
-                    .map(|()| 0)
-                } else {
-                    Import {
-                        origin,
-                        topic: &topic.name,
-                        log,
-                        backup: Backup::new(&self.client),
-                        bar,
-                        shown: 0,
-                    }
-                    .run()
-                    .await
-                };
-                (topic, filled)
-            },
-        );
+                backup: Backup::new(&self.client),
+                bar,
+                shown: 0,
+            };
+            (topic, import.run().await)
+        });
         let mut fills = futures::stream::iter(fills).buffer_unordered(AT_ONCE);
         let mut responds = true;
         let mut absent: BTreeMap<String, u64> = BTreeMap::new();
@@ -553,27 +455,25 @@ impl<'a> Restore<'a> {
     /// queue settings, delayed records, and the topic's remaining settings.
     async fn finish(
         &self,
-        Target {
-            topic,
-            republished,
-            owned,
-        }: Target<'a>,
+        Target { topic, owned }: Target<'a>,
         groups: &[&SavedGroup],
+        progress: &ProgressImport,
         namespaces: &Namespaces,
     ) -> Failures {
         let backup = Backup::new(&self.client);
         let admin = self.client.admin();
         let origin = self.origin;
         let mut failures = Failures::default();
-        // The manifest has the groups' offsets too, which stand in for lost progress.
-        let lacks_progress = self.manifest.version == FORMAT_PLAIN
+        // The manifest has the groups' offsets too, which stand in for lost progress. Version 1 has
+        // nothing else.
+        let lacks_progress = self.manifest.version == 1
             || self
                 .missing
                 .iter()
                 .any(|it| it.may_be_progress_of(&topic.name));
         let finished = async {
             let is_copy = self.args.rename.is_some();
-            state::import_progress(&backup, origin, topic, is_copy, &mut failures).await?;
+            progress.run(origin, topic, is_copy, &mut failures).await?;
             for group in groups {
                 let name = group.group.as_str();
                 if failures.has_of_group(&topic.name, name) {
@@ -581,7 +481,7 @@ impl<'a> Restore<'a> {
                 }
                 let restored = async {
                     if lacks_progress {
-                        state::commit_offsets(&admin, topic, group, republished).await?;
+                        progress::commit_offsets(&admin, topic, group).await?;
                     }
                     // Apply the work queue settings only after the group's offsets are restored.
                     // The settings may make a group without offsets start at the latest offset,
@@ -594,7 +494,7 @@ impl<'a> Restore<'a> {
                 match restored.await {
                     Ok(()) => {}
                     Err(error @ CallError::Refused { .. }) => {
-                        state::add_group_failure(&mut failures, &topic.name, name, error)
+                        progress::add_group_failure(&mut failures, &topic.name, name, error)
                     }
                     Err(error) => return Err(error.into()),
                 }
@@ -616,44 +516,22 @@ impl<'a> Restore<'a> {
     }
 }
 
-fn outcome(
-    Target {
-        topic, republished, ..
-    }: Target<'_>,
-    absent: u64,
-) -> RestoredTopic {
-    let moved = topic.logs.iter().filter(|log| republished && log.start > 0);
+fn outcome(Target { topic, .. }: Target<'_>, absent: u64) -> RestoredTopic {
     RestoredTopic {
         topic: topic.name.clone(),
         partitions: topic.partitions,
         records: topic.records().saturating_sub(absent),
         delayed_records: topic.delayed_records,
-        moved: moved
-            .map(|log| MovedPartition {
-                partition: log.partition,
-                by: log.start,
-            })
-            .collect(),
     }
 }
 
 fn restored_table(restored: &Restored) -> String {
-    let mut rows = table(&["topic", "partitions", "records", "offsets"]);
+    let mut rows = table(&["topic", "partitions", "records"]);
     for topic in &restored.topics {
-        let moved = topic
-            .moved
-            .iter()
-            .map(|part| format!("partition {}: {} less", part.partition, part.by));
-        let offsets = if topic.moved.is_empty() {
-            "as they were".to_owned()
-        } else {
-            moved.collect::<Vec<_>>().join("; ")
-        };
         rows.add_row([
             topic.topic.clone(),
             topic.partitions.to_string(),
             topic.records.to_string(),
-            offsets,
         ]);
     }
     let Restored {

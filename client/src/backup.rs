@@ -1,11 +1,10 @@
-//! Export and import of everything that a backup holds. Brokers older than 0.3.0 reject these calls
-//! with `ROUTE_NOT_FOUND`. A cluster that is being upgraded rejects them with `UNSUPPORTED`.
+//! Export and import of everything that a backup holds.
 
 use crate::transport::{CallError, Request, Transport, segment};
 use bytes::Bytes;
 use pubsub_api::backup::{
     DelayedImport, DelayedPage, LOG_START_HEADER, NEXT_OFFSET_HEADER, Progress, ProgressPage,
-    WITH_DISCARDED_HEADER, WITH_PARTS_HEADER,
+    TransactionPage, WITH_DISCARDED_HEADER, WITH_KEYS_HEADER, WITH_PARTS_HEADER,
 };
 use pubsub_api::ids::Offset;
 use pubsub_api::record::Batch;
@@ -24,7 +23,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct ExportPage {
-    /// The batches, oldest first. Offsets that retention or compaction removed are missing.
+    /// The batches, oldest first, with the receipts of their idempotency keys. Offsets that retention
+    /// or compaction removed are missing.
     pub batches: Vec<Batch>,
     /// The offset at which the next page starts.
     pub next: Offset,
@@ -63,6 +63,7 @@ impl Backup {
     ) -> Result<ExportPage, CallError> {
         let request = Request::get(format!("/topics/{}/export", segment(topic)));
         let request = request.query("partition", partition).query("from", from);
+        let request = request.header(WITH_KEYS_HEADER, HeaderValue::from_static("true"));
         let answer = self.transport.send(request.patience(TIMEOUT)).await?;
         let malformed = |reason: String| CallError::Malformed {
             broker: answer.broker.clone(),
@@ -72,8 +73,8 @@ impl Backup {
             let value = answer.header(name).and_then(|text| text.parse().ok());
             value.ok_or_else(|| malformed(format!("it has no valid {name} header")))
         };
-        let batches =
-            Batch::decode_all(answer.body.clone()).map_err(|error| malformed(error.to_string()))?;
+        let batches = Batch::all_from_link(answer.body.clone())
+            .map_err(|error| malformed(error.to_string()))?;
         Ok(ExportPage {
             batches,
             next: offset(NEXT_OFFSET_HEADER)?,
@@ -81,6 +82,21 @@ impl Backup {
             high_watermark: offset(HIGH_WATERMARK_HEADER)?,
             log_end: offset(LOG_END_HEADER)?,
         })
+    }
+
+    /// Describes the transactional batches of a partition from an offset on. Needs feature level 11.
+    ///
+    /// # Errors
+    /// See [`CallError`].
+    pub async fn export_transactions(
+        &self,
+        topic: &str,
+        partition: u32,
+        from: Offset,
+    ) -> Result<TransactionPage, CallError> {
+        let request = Request::get(format!("/topics/{}/export/transactions", segment(topic)));
+        let request = request.query("partition", partition).query("from", from);
+        self.transport.json(request.patience(TIMEOUT)).await
     }
 
     /// Appends batches to a partition at their original offsets. The log must currently end at
@@ -97,14 +113,13 @@ impl Backup {
         span: Range<Offset>,
         batches: &[Batch],
     ) -> Result<(), CallError> {
-        let parts: Vec<&[u8]> = batches.iter().map(|batch| &batch.bytes()[..]).collect();
         let request = post(topic, "")
             .query("partition", partition)
             .query("from", span.start);
         let request = request
             .query("end", span.end)
             .read_only(span == (0..0) && batches.is_empty())
-            .body(BATCH_MEDIA_TYPE, Bytes::from(parts.concat()));
+            .body(BATCH_MEDIA_TYPE, Batch::all_to_link(batches));
         self.transport.send(request).await.map(drop)
     }
 
@@ -153,6 +168,26 @@ impl Backup {
             .map(drop)
     }
 
+    /// Like [`Self::import_progress`], for the entry at `index` among `count` that take effect
+    /// together, once the last has arrived. `transfer` is a random number that they share. Needs
+    /// feature level 11.
+    ///
+    /// # Errors
+    /// `CONFLICT` if the coordinator has lost earlier entries; otherwise as above.
+    pub async fn import_part(
+        &self,
+        topic: &str,
+        progress: &Progress,
+        transfer: u64,
+        (index, count): (u32, u32),
+    ) -> Result<(), CallError> {
+        let request = post(topic, "/progress")
+            .query("transfer", transfer)
+            .query("index", index)
+            .query_opt("count", (index + 1 == count).then_some(count));
+        self.transport.send(request.json(progress)).await.map(drop)
+    }
+
     /// Returns a page of delayed records. Pass 0 as `cursor` for the first page, and the previous
     /// page's `next` for each later page.
     ///
@@ -162,6 +197,7 @@ impl Backup {
         self.transport
             .json(
                 Request::get("/export/delayed")
+                    .header(WITH_KEYS_HEADER, HeaderValue::from_static("true"))
                     .query("cursor", cursor)
                     .patience(TIMEOUT),
             )

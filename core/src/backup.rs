@@ -3,8 +3,10 @@
 pub mod chunks;
 mod delayed;
 pub mod expiry;
+pub mod keys;
+pub mod transactions;
 
-pub use delayed::{delayed_import_batch, delayed_page};
+pub use delayed::{Destination, delayed_import_batch, delayed_page, delayed_to_log};
 pub use pubsub_api::backup::*;
 
 #[cfg(test)]

@@ -234,6 +234,8 @@ pub enum Weakening {
     StuckControllerStays,
     /// Offsets and queues stay where they are when a log loses its end.
     LossesNotFollowed,
+    /// The parts of a mirrored or restored queue take effect one by one.
+    PartsAppliedAtOnce,
 }
 
 /// The rules in effect, which are all rules unless a test has disabled some. Without the feature

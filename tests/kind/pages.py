@@ -69,7 +69,7 @@ QUICK = [
     Step(f"{KUBERNETES}#Check cluster health", before=IN_POD, after="""shows '"status":'"""),
     Step(f"{KUBERNETES}#Inspect one broker", before=IN_POD, after="""shows '"log_end":'"""),
     Step(f"{ACCESS}#Authenticate a person", after="test -s printed"),
-    Step(f"{BACKUP}#On Kubernetes", after="""grep -q '"orders"' backup-monday/manifest.json"""),
+    Step(f"{BACKUP}#On Kubernetes", after="""grep -q '"orders"' saved/backups/*"""),
     Step(f"{UPGRADING}#Reinstalling", before="""echo 'topics: [{name: orders, spec: {partitions: 3}}]' >my-values.yaml""", after="shows orders"),
 ]
 # Other tests create this topic too.

@@ -89,13 +89,13 @@ def test_nothing_is_lost_or_changed_in_a_rolling_upgrade_with_a_rollback(upgrade
     upgrade.check()
 
 
-def test_the_release_can_read_a_backup_while_a_rollback_is_possible(upgrades: Upgrades, tmp_path: Path) -> None:
+def test_the_release_can_take_a_backup_back_while_a_rollback_is_possible(upgrades: Upgrades, tmp_path: Path) -> None:
     deployment = upgrades[RELEASED_LEVEL].deployment
     deployment.command(CURRENT, "backup", str(tmp_path / "backup"), "--quiet")
 
     with closing(Deployment(tmp_path)) as target:
         target.found(RELEASED, RELEASED_LEVEL)
-        target.command(RELEASED, "restore", str(tmp_path / "backup"), "--quiet")
+        target.command(CURRENT, "restore", str(tmp_path / "backup"), "--quiet")
         target.grant_token()
         for topic in upgrades[RELEASED_LEVEL].meanings.topics:
             topic.check(target)

@@ -44,6 +44,12 @@ impl Batch {
         }
     }
 
+    /// Returns the receipt of a publisher's batch, which its leader must check. An imported batch has
+    /// none, because its source has checked its keys.
+    pub fn claim(&self) -> Option<&Receipts> {
+        self.receipts().first().filter(|it| it.timestamp_ms == 0)
+    }
+
     pub fn receipts(&self) -> &[Receipts] {
         self.receipts.as_deref().unwrap_or_default()
     }
@@ -70,6 +76,29 @@ impl Batch {
             u32::try_from(self.receipts_length()).expect("receipts are bounded by limits"),
         );
         all.iter().for_each(|receipts| codec::put(receipts, out));
+    }
+
+    /// Encodes batches with their receipts.
+    pub fn all_to_link<'a>(batches: impl IntoIterator<Item = &'a Self> + Clone) -> Bytes {
+        let length = batches.clone().into_iter().map(Self::link_length).sum();
+        let mut out = Vec::with_capacity(length);
+        for batch in batches {
+            batch.put_receipts(&mut out);
+            out.put_slice(&batch.bytes);
+        }
+        out.into()
+    }
+
+    /// Decodes what [`Batch::all_to_link`] has encoded.
+    ///
+    /// # Errors
+    /// Same as [`Batch::take_from_link`].
+    pub fn all_from_link(mut bytes: Bytes) -> Result<Vec<Self>, BatchError> {
+        let mut batches = Vec::new();
+        while !bytes.is_empty() {
+            batches.push(Self::take_from_link(&mut bytes)?);
+        }
+        Ok(batches)
     }
 
     /// Consumes a batch and its receipts from the front of the bytes that another broker sent.

@@ -73,6 +73,7 @@ enum ToReplicas {
     Restore(restore::Restore),
     /// Looks up whether an earlier publish has used an idempotency key.
     FindKey(keys::FindKey),
+    ListKeys(keys::ListKeys),
     /// Confirms that this broker still leads a partition in an epoch.
     Confirm {
         partition: TopicPartition,
@@ -525,6 +526,7 @@ impl ReplicasTask {
                     appended = true;
                 }
                 ToReplicas::FindKey(search) => self.find_key(search),
+                ToReplicas::ListKeys(list) => self.list_keys(list),
                 ToReplicas::Confirm {
                     partition,
                     leader_epoch,

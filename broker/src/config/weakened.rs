@@ -86,6 +86,7 @@ const SUPPORTED: &[Weakening] = &[
     Weakening::OldCopiesKeepController,
     Weakening::StuckControllerStays,
     Weakening::LossesNotFollowed,
+    Weakening::PartsAppliedAtOnce,
 ];
 
 pub(super) fn from_environment() -> anyhow::Result<Rules> {

@@ -10,10 +10,10 @@ use axum::response::{IntoResponse, Response};
 use http::HeaderValue;
 use pubsub_core::backup::{
     CURSOR_MAX, DelayedImport, DelayedPage, LOG_START_HEADER, Marks, NEXT_OFFSET_HEADER, Progress,
-    ProgressPage, WITH_DISCARDED_HEADER, WITH_PARTS_HEADER,
+    ProgressPage, TransactionPage, WITH_DISCARDED_HEADER, WITH_KEYS_HEADER, WITH_PARTS_HEADER,
 };
 use pubsub_core::ids::Offset;
-use pubsub_core::mirror::wire::METADATA_VERSION_HEADER;
+use pubsub_core::mirror::wire::{METADATA_VERSION_HEADER, Part};
 use pubsub_core::wire::client::{BATCH_MEDIA_TYPE, HIGH_WATERMARK_HEADER, LOG_END_HEADER};
 use pubsub_core::wire::error::Problem;
 use serde_json::{Value, json};
@@ -27,6 +27,8 @@ const FEATURE_LEVEL_MAX: u16 = 11;
     params(
         ("partition" = Option<u32>, Query, minimum = 0, description = "Required if the topic has several partitions"),
         ("from" = Option<u64>, Query, minimum = 0, description = "Start with the batch that contains this offset; default 0"),
+        ("X-Pubsub-With-Keys" = Option<String>, Header, description = "With `true`, records come with the \
+            receipts of their idempotency keys, unless the caller is a tenant's member"),
     ),
     responses(
         (status = 200, description = "Up to about 4 MiB of batches. To get the next page, pass the \
@@ -47,6 +49,7 @@ pub(crate) async fn export_records(
     let partition = query.number("partition", 0, u32::MAX);
     let from = query.number("from", 0, Offset::MAX).unwrap_or(0);
     query.finish()?;
+    let from = (from, is_asked(&call, WITH_KEYS_HEADER));
     let (head, body, lease) =
         backup::records::export(&app, &call.cx, &name, partition, from).await?;
     let offsets = [
@@ -57,6 +60,32 @@ pub(crate) async fn export_records(
     ];
     let offsets = offsets.map(|(name, offset)| (name, HeaderValue::from(offset)));
     Ok((offsets, leased(lease, BATCH_MEDIA_TYPE, body.into())).into_response())
+}
+
+/// Describes a partition's transactional batches, so that a backup holds each transaction whole or not at all.
+#[utoipa::path(
+    get, path = "/topics/{topic}/export/transactions", tag = "backup",
+    params(
+        ("partition" = Option<u32>, Query, minimum = 0, description = "Required if the topic has several partitions"),
+        ("from" = Option<u64>, Query, minimum = 0, description = "Start with the batch that contains this offset; default 0"),
+    ),
+    responses(
+        (status = 200, description = "One page", body = TransactionPage),
+        (status = 422, description = "UNSUPPORTED: the topic is internal, or the cluster is not fully \
+            upgraded", body = Problem),
+    )
+)]
+pub(crate) async fn export_transactions(
+    State(app): State<App>,
+    Segments(name): Segments<String>,
+    call: Whole,
+) -> ServiceResult<Json<TransactionPage>> {
+    let mut query = call.query();
+    let partition = query.number("partition", 0, u32::MAX);
+    let from = query.number("from", 0, Offset::MAX).unwrap_or(0);
+    query.finish()?;
+    let page = backup::transactions::export(&app, &call.cx, (&name, partition), from);
+    page.await.map(Json)
 }
 
 /// Imports exported batches with their offsets and timestamps.
@@ -131,13 +160,12 @@ pub(crate) async fn export_progress(
     require_version(&app, &call).await?;
     let mut page = backup::progress::export(&app, &call.cx, cursor(&call)?).await?;
 
-    let is_asked = |name| call.headers.get(name).is_some_and(|value| value == "true");
-    if !is_asked(WITH_PARTS_HEADER) {
+    if !is_asked(&call, WITH_PARTS_HEADER) {
         // A client that cannot parse redriven jobs must fail, because its backup would lose them.
         page.progress
             .retain(|entry| entry.part == 0 || entry.has_redriven_jobs());
     }
-    if !is_asked(WITH_DISCARDED_HEADER) {
+    if !is_asked(&call, WITH_DISCARDED_HEADER) {
         for letters in page.progress.iter_mut().flat_map(|it| &mut it.redriven) {
             letters.discarded = Marks::default();
         }
@@ -153,9 +181,16 @@ pub(crate) async fn export_progress(
 /// An import only moves the group or consumer forward, never back.
 #[utoipa::path(
     post, path = "/topics/{topic}/import/progress", tag = "backup", request_body = Progress,
+    params(
+        ("transfer" = Option<u64>, Query, minimum = 0, description = "A random number. An administrator's entries \
+            of one group that share it take effect together"),
+        ("index" = Option<u32>, Query, minimum = 0, description = "The entry's place in the transfer; default 0"),
+        ("count" = Option<u32>, Query, minimum = 1, description = "The number of entries in the transfer. Send it \
+            with the last one, after the others have succeeded"),
+    ),
     responses(
         (status = 200, description = "Committed", body = Value),
-        (status = 409, description = "GROUP_NOT_EMPTY", body = Problem),
+        (status = 409, description = "GROUP_NOT_EMPTY; CONFLICT: repeat the transfer with a new number", body = Problem),
         (status = 422, description = "OFFSET_OUT_OF_RANGE; UNSUPPORTED: the topic is internal, or the \
             cluster is not fully upgraded", body = Problem),
     )
@@ -165,15 +200,26 @@ pub(crate) async fn import_progress(
     Segments(name): Segments<String>,
     call: Whole,
 ) -> ServiceResult<Json<Value>> {
-    backup::progress::import(&app, &call.cx, &name, || call.json()).await?;
+    let mut query = call.query();
+    let transfer = query.number("transfer", 0, u64::MAX);
+    let index = query.number("index", 0, u32::MAX).unwrap_or(0);
+    let count = query.number("count", 1, u32::MAX);
+    query.finish()?;
+
+    let staging = transfer.map(|transfer| (Part { transfer, index }, count));
+    backup::progress::import(&app, &call.cx, &name, staging, || call.json()).await?;
     Ok(Json(json!({"status": "ok"})))
 }
 
 /// Exports the delayed records of the topics that the caller may read.
 #[utoipa::path(
     get, path = "/export/delayed", tag = "backup",
-    params(("cursor" = Option<u64>, Query, minimum = 0, description = "To get the next page, pass the `next` \
-        value from the previous response")),
+    params(
+        ("cursor" = Option<u64>, Query, minimum = 0, description = "To get the next page, pass the `next` \
+            value from the previous response"),
+        ("X-Pubsub-With-Keys" = Option<String>, Header, description = "With `true`, records come with the \
+            receipts of their idempotency keys, unless the caller is a tenant's member"),
+    ),
     responses((status = 200, description = "One page", body = DelayedPage))
 )]
 pub(crate) async fn export_delayed(
@@ -181,7 +227,8 @@ pub(crate) async fn export_delayed(
     call: Whole,
 ) -> ServiceResult<Json<DelayedPage>> {
     require_version(&app, &call).await?;
-    backup::delayed::export(&app, &call.cx, cursor(&call)?)
+    let with_keys = is_asked(&call, WITH_KEYS_HEADER);
+    backup::delayed::export(&app, &call.cx, cursor(&call)?, with_keys)
         .await
         .map(Json)
 }
@@ -207,6 +254,12 @@ pub(crate) async fn import_delayed(
 ) -> ServiceResult<Json<Value>> {
     backup::delayed::import(&app, &call.cx, &name, || call.json()).await?;
     Ok(Json(json!({"status": "ok"})))
+}
+
+pub(super) fn is_asked(call: &Whole, header: &str) -> bool {
+    call.headers
+        .get(header)
+        .is_some_and(|value| value == "true")
 }
 
 async fn require_version(app: &App, call: &Whole) -> ServiceResult<()> {

@@ -1,5 +1,6 @@
 //! The routes through which `pubsub mirror` copies records and state.
 
+use crate::http::backup::is_asked;
 use crate::http::serve::leased::leased;
 use crate::http::serve::{App, Whole};
 use crate::service::error::ServiceResult;
@@ -7,6 +8,7 @@ use crate::service::mirror;
 use axum::Json;
 use axum::extract::State;
 use axum::response::Response;
+use pubsub_core::backup::WITH_KEYS_HEADER;
 use pubsub_core::mirror::wire::{Export, FRAMED_MEDIA_TYPE, Imported, StateChanges};
 use serde_json::{Value, json};
 
@@ -26,7 +28,8 @@ pub(crate) async fn export_to_mirror(
 ) -> ServiceResult<Response> {
     call.query().finish()?;
     let request: Export = call.json()?;
-    let (lease, body) = mirror::export::export(&app, &call.cx, &request).await?;
+    let with_keys = is_asked(&call, WITH_KEYS_HEADER);
+    let (lease, body) = mirror::export::export(&app, &call.cx, &request, with_keys).await?;
     Ok(leased(lease, FRAMED_MEDIA_TYPE, body))
 }
 

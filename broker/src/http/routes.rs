@@ -103,6 +103,7 @@ fn group_administration() -> Vec<Route> {
 fn backups() -> Vec<Route> {
     vec![
         route!(backup::export_records => Consume).selects_partition(),
+        route!(backup::export_transactions => Consume).selects_partition(),
         route!(backup::export_progress => Token),
         route!(backup::export_delayed => Token),
         route!(backup::import_records => Import)

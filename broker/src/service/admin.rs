@@ -231,6 +231,12 @@ async fn route(
             .require_level(Feature::DeclaredGrowth, "the field grown")
             .await?;
     }
+    let names_key_space = |change| settings_of(change).is_some_and(|it| it.key_space.is_some());
+    if changes.iter().any(names_key_space) {
+        service
+            .require_level(Feature::Release0_6, "the field key_space")
+            .await?;
+    }
     if changes.iter().any(names_key_index) {
         service
             .require_level(Feature::KeyHistoryIndex, "the setting index_keys")

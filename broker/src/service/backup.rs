@@ -4,18 +4,22 @@
 pub(crate) mod delayed;
 pub(crate) mod progress;
 pub(crate) mod records;
+pub(in crate::service) mod small_parts;
+pub(crate) mod transactions;
 
 use crate::auth::Principal;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
 use crate::service::topics::Topic;
+use bytes::Bytes;
 use pubsub_core::access::{Action, What};
 use pubsub_core::backup::{ImportError, split_cursor};
 use pubsub_core::feature::Feature;
 use pubsub_core::ids::{Offset, TopicName, TopicPartition};
 use pubsub_core::partition::ReplicaView;
 use pubsub_core::peer::Change;
+use pubsub_core::record::Batch;
 use std::time::Duration;
 
 /// How long an import waits for the in-sync replicas.
@@ -59,10 +63,14 @@ pub(crate) async fn require_feature_level(
     cx.may_import(name)?;
     service.image().await?;
 
-    let feature = [Feature::Backups, Feature::ExtendedJobControl]
-        .into_iter()
-        .find(|feature| feature.level() >= level)
-        .unwrap_or(Feature::LargeQueues);
+    let feature = [
+        Feature::Backups,
+        Feature::ExtendedJobControl,
+        Feature::LargeQueues,
+    ]
+    .into_iter()
+    .find(|feature| feature.level() >= level)
+    .unwrap_or(Feature::Release0_6);
     service
         .require_level(feature, "the contents of this backup")
         .await
@@ -82,6 +90,29 @@ async fn import_topic(service: &Service, name: &str, cx: &Context) -> ServiceRes
 /// before the read permission, so that no denial is logged for a topic that the caller cannot see.
 fn may_read(who: &Principal, topic: &str) -> bool {
     who.sees(topic) && who.may(Action::Read, What::Topic(topic)).is_ok()
+}
+
+/// Returns whether the caller is an administrator, or authentication is off.
+fn is_trusted(cx: &Context) -> bool {
+    cx.principal.holds(Action::Manage, What::Cluster)
+}
+
+/// Returns whether an export has idempotency keys. A tenant must not be able to confirm a guess of
+/// somebody else's key.
+pub(in crate::service) fn exports_keys(cx: &Context, is_asked: bool) -> bool {
+    is_asked && cx.principal.tenant().is_none()
+}
+
+/// Removes the idempotency keys from exported batches.
+pub(in crate::service) fn without_keys(body: Bytes) -> Bytes {
+    match Batch::all_from_link(body.clone()) {
+        Ok(batches) if batches.iter().any(|it| !it.receipts().is_empty()) => {
+            let bytes: Vec<&[u8]> = batches.iter().map(|it| &it.bytes()[..]).collect();
+            bytes.concat().into()
+        }
+        // The reader of an invalid body reports the fault.
+        Ok(_) | Err(_) => body,
+    }
 }
 
 fn invalid(error: &ImportError) -> ServiceError {

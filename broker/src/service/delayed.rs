@@ -19,9 +19,7 @@ use crate::service::router::reply::WithBatches;
 use crate::service::topics::Topic;
 use futures::future::{join_all, try_join_all};
 use leader::{Query, unconfirmed};
-use pubsub_core::delay::listing::{
-    Cancel, Cursor, Discard, Found, List, Plan, Read, Summary, plan,
-};
+use pubsub_core::delay::listing::{Cancel, Cursor, Discard, Found, Plan, Read, Summary, plan};
 use pubsub_core::feature::Feature;
 use pubsub_core::ids::{Offset, TopicId, TopicPartition};
 use pubsub_core::limits::{DELAY_TOPIC, POLL_BYTES_MAX};
@@ -146,23 +144,19 @@ async fn delay_summaries(
     try_join_all(queries).await
 }
 
-/// Returns whether a publish to `topic` is pending. It is identified by its due time, and by the
-/// offset at which it was stored in `source`, a partition of the internal delay topic.
+/// Returns the id of a publish to `topic`, if it is pending. It is identified by the offset at which
+/// it was stored in `source`, a partition of the internal delay topic.
 ///
 /// # Errors
 /// 503 if `source` has no leader that responds.
-pub(crate) async fn is_delayed_pending(
+pub(crate) async fn pending_id(
     service: &Service,
     source: TopicPartition,
     topic: TopicId,
-    (due_ms, origin): (i64, Offset),
-) -> ServiceResult<bool> {
-    let query = List {
-        from: (due_ms, origin),
-        limit: 1,
-    };
-    let summary = query_delayed(service, source, topic, query).await?;
-    Ok(summary.listed.iter().any(|it| it.origin == origin))
+    origin: Offset,
+) -> ServiceResult<Option<Uuid>> {
+    let WithBatches(found, _) = query_delayed(service, source, topic, Read(vec![origin])).await?;
+    Ok(found.first().map(|it| it.id))
 }
 
 /// Reads the delayed publishes that `plan` selected for a page, skipping those that are no

@@ -58,6 +58,7 @@ pub(crate) async fn list(service: &Service, cx: &Context, all: bool) -> ServiceR
                 grown: entry.grown,
                 config: visible_config(cx, &entry.config),
                 tombstones_expired_ms: entry.tombstones_expired_ms,
+                key_space: Some(entry.key_space.unwrap_or(id)),
             },
             mirror: entry.mirroring.status(now_ms),
             copied_ends: entry.mirroring.copied_ends.clone(),
@@ -69,6 +70,7 @@ pub(crate) async fn list(service: &Service, cx: &Context, all: bool) -> ServiceR
         cluster_id: image.cluster_id,
         at: image.at,
         feature_level: image.feature_level,
+        encrypts_at_rest: service.store.is_sealing(),
         topics,
     })
 }

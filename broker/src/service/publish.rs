@@ -270,7 +270,7 @@ fn not_leader(leader: Option<BrokerId>, partition: u32) -> ServiceError {
 /// Returns whether the leader would detect a retry of the batch as a duplicate. `after` is the time
 /// between the first attempt and the retry.
 fn is_repeatable(batch: &Batch, after: Duration) -> bool {
-    let claim = batch.receipts().first();
+    let claim = batch.claim();
     let window = claim.map(|claim| Duration::from_millis(claim.left_ms.into()));
 
     batch.producer().is_some() || window.is_some_and(|window| after < window)

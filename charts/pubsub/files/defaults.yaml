@@ -165,6 +165,7 @@ backup:
   credentialsSecret: ""
   caSecret: ""
   encryptionSecret: ""
+  allowUnencrypted: false
   keep: 30d
   staleAfter: 26h
   extraEnv: []

@@ -1,12 +1,12 @@
-//! `pubsub backups`: the backups in a bucket. No command here contacts a broker.
+//! `pubsub backups`: the backups in a repository. No command here contacts a broker.
 
-use super::bucket::{BACKUPS, Bucket, Unread};
 use super::manifest::{Manifest, SavedTopic};
 use super::missing::Missing;
 use super::origin::{Origin, Verifier};
 use super::prune::{Pruned, prune};
-use super::s3::{StorageArgs, duration};
-use super::{Failures, progress};
+use super::repository::{BACKUPS, Repository, Unread};
+use super::storage::{StorageArgs, duration};
+use super::{Failures, files, progress};
 use crate::exit::Failure;
 use crate::output::{OutputArgs, table};
 use crate::signals::say;
@@ -78,7 +78,8 @@ pub(crate) enum BackupsCommand {
 /// Where the backups are.
 #[derive(Debug, Args)]
 pub(crate) struct CatalogArgs {
-    /// s3://BUCKET/PREFIX
+    /// The directory or URL that `pubsub backup` wrote
+    #[arg(value_name = "LOCATION")]
     url: PathBuf,
     #[command(flatten)]
     output: OutputArgs,
@@ -87,11 +88,14 @@ pub(crate) struct CatalogArgs {
 }
 
 impl CatalogArgs {
-    fn bucket(&self) -> Result<Bucket, Failure> {
-        Bucket::at(&self.url, &self.storage)?.ok_or_else(|| {
-            Failure::usage("this command needs an s3:// URL")
-                .hint("`pubsub restore DIR --dry-run` verifies and lists a backup in a directory")
-        })
+    fn repository(&self) -> Result<Repository, Failure> {
+        if files::holds_backup(&self.url) {
+            return Err(
+                Failure::usage("the directory holds a backup from before 0.6.0")
+                    .hint("`pubsub restore DIR --dry-run` verifies and lists it"),
+            );
+        }
+        Repository::at(&self.url, &self.storage)
     }
 }
 
@@ -107,8 +111,10 @@ pub(super) struct Summary {
     topics: usize,
     records: u64,
     bytes: u64,
-    /// What was unavailable during the backup; empty if it is complete.
+    /// What was unavailable during the backup.
     missing: Vec<Missing>,
+    /// What its token could not read.
+    omitted: Vec<String>,
 }
 
 impl Summary {
@@ -123,6 +129,7 @@ impl Summary {
             records: manifest.topics.iter().map(SavedTopic::records).sum(),
             bytes: manifest.chunks().map(|chunk| chunk.bytes).sum(),
             missing: manifest.missing(),
+            omitted: manifest.omitted.clone(),
         }
     }
 }
@@ -135,7 +142,7 @@ fn shown(all: &[Summary]) -> String {
         } else {
             " selected"
         };
-        let state = if one.missing.is_empty() {
+        let state = if one.missing.is_empty() && one.omitted.is_empty() {
             "complete"
         } else {
             "incomplete"
@@ -167,16 +174,16 @@ pub(super) fn shown_pruned(pruned: &Pruned) -> String {
 pub(crate) async fn run(command: BackupsCommand) -> Result<(), Failure> {
     match command {
         BackupsCommand::List { place } => {
-            let bucket = place.bucket()?;
-            let ids = bucket.list(BACKUPS).await?.into_keys().collect();
-            report(&bucket, ids, None, place.output).await
+            let repository = place.repository()?;
+            let ids = repository.list(BACKUPS).await?.into_keys().collect();
+            report(&repository, ids, None, place.output).await
         }
         BackupsCommand::Verify { backup, place } => {
-            let bucket = place.bucket()?;
-            let verifier = Verifier::new(Origin::Bucket(&bucket), true).await?;
+            let repository = place.repository()?;
+            let verifier = Verifier::new(Origin::Repository(&repository), true).await?;
             report(
-                &bucket,
-                bucket.ids(backup.as_deref()).await?,
+                &repository,
+                repository.ids(backup.as_deref()).await?,
                 Some(verifier),
                 place.output,
             )
@@ -185,17 +192,17 @@ pub(crate) async fn run(command: BackupsCommand) -> Result<(), Failure> {
         BackupsCommand::Prune { keep, place } => {
             place
                 .output
-                .print(&prune(&place.bucket()?, keep).await?, shown_pruned);
+                .print(&prune(&place.repository()?, keep).await?, shown_pruned);
             Ok(())
         }
         BackupsCommand::Delete { place, id } => {
-            let bucket = place.bucket()?;
-            let backups = bucket.ids(Some(&id)).await?;
-            if bucket.ids(None).await? == backups {
+            let repository = place.repository()?;
+            let backups = repository.ids(Some(&id)).await?;
+            if repository.ids(None).await? == backups {
                 return Err(Failure::usage(format!("{id} is the only backup"))
                     .hint("take another backup first"));
             }
-            bucket.delete(BACKUPS, &backups).await?;
+            repository.delete(BACKUPS, &backups).await?;
             place.output.print(
                 &Pruned {
                     backups,
@@ -211,7 +218,7 @@ pub(crate) async fn run(command: BackupsCommand) -> Result<(), Failure> {
 /// Checks the backups with the given ids. Prints a summary of each intact backup, and reports an
 /// error for each corrupt one.
 async fn report(
-    bucket: &Bucket,
+    repository: &Repository,
     ids: Vec<String>,
     verifier: Option<Verifier<'_>>,
     output: OutputArgs,
@@ -224,7 +231,7 @@ async fn report(
     let mut sound = Vec::new();
     let mut failures = Failures::default();
     for id in ids {
-        let checked = match (bucket.manifest(&id).await, &verifier) {
+        let checked = match (repository.manifest(&id).await, &verifier) {
             (Ok(mut manifest), Some(verifier)) => {
                 let faults = verifier.check(&mut manifest, &bar).await?.into_result();
                 faults
@@ -248,19 +255,19 @@ async fn report(
 
 /// Returns the backup with the id `named`, or the newest backup if no id is given.
 ///
-/// If no id is given, fails when the bucket has backups of different clusters or of different
+/// If no id is given, fails when the repository has backups of different clusters or of different
 /// selections of topics. The newest backup might then not be the intended one. For example, it
 /// could be a backup of a new, empty cluster.
 pub(crate) async fn choose(
-    bucket: &Bucket,
+    repository: &Repository,
     named: Option<&str>,
 ) -> Result<(String, Manifest), Failure> {
-    let mut ids = bucket.ids(named).await?;
+    let mut ids = repository.ids(named).await?;
     let id = ids.pop().expect("there is at least one");
-    let manifest = bucket.manifest(&id).await?;
+    let manifest = repository.manifest(&id).await?;
     let mut newest = BTreeMap::from([(manifest.series(), Summary::of(&id, &manifest))]);
     for older in ids.iter().rev() {
-        match bucket.manifest(older).await {
+        match repository.manifest(older).await {
             Ok(other) => {
                 _ = newest
                     .entry(other.series())
@@ -278,7 +285,7 @@ pub(crate) async fn choose(
     }
     let text = format!(
         "{} holds backups of different clusters or different selections of topics",
-        bucket.url
+        repository.url
     );
     let newest = shown(&newest.into_values().collect::<Vec<_>>());
     Err(Failure::usage(text).hint(format!(

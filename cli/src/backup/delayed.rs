@@ -14,18 +14,13 @@
 //! internal topic can be delivered to any of the topic's partitions. A record that was delivered
 //! above a chosen end offset before the backup had seen it would be missing.
 
-use super::destination::Destination;
-use super::files::verify;
 use super::manifest::{Manifest, SavedTopic};
-use super::origin::Origin;
-use super::outage::Outage;
-use super::partition::Source;
-use super::pending::{DELIVERY_WAIT, FILE, POLL_PAUSE, Pending, Stored, Waiting, identity};
+use super::partition::{Ends, ends};
+use super::pending::{DELIVERY_WAIT, POLL_PAUSE, Pending, Stored, Waiting, identity};
 use super::spool::Spool;
 use crate::exit::Failure;
-use futures::StreamExt;
-use pubsub_client::backup::Backup;
-use pubsub_core::backup::{CURSOR_MAX, DelayedBatch, cursor_after, split_cursor};
+use crate::snapshot::{DelayedCursor, Outage};
+use pubsub_core::backup::{DelayedBatch, split_cursor};
 use pubsub_core::delay::delivery::repartitioned;
 use pubsub_core::delay::records::OFFSET_SPREAD;
 use pubsub_core::ids::Offset;
@@ -33,42 +28,35 @@ use pubsub_core::limits::DELAY_TOPIC;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
 
-/// Maximum number of partitions whose end is requested concurrently.
-const ENDS_AT_ONCE: usize = 32;
 /// Maximum number of attempts to look up the end offsets of the partitions that delayed records are
 /// due for. The lookup is repeated if the internal delay topic was trimmed before the backup had
 /// read the trimmed records.
 const ATTEMPTS_MAX: u32 = 5;
 
-/// The end offsets of the target partitions, by topic index and partition; `None` if the lookup
-/// failed.
-type Ends = BTreeMap<(usize, u32), Option<Offset>>;
-
 /// Copies the delayed records into `spool`, the backup's temporary storage. For each partition that
 /// the records are due for, stores in the manifest the offset up to which it must be saved.
-pub(super) async fn collect<'a>(
+pub(super) async fn collect(
     outage: &Outage<'_>,
     manifest: &mut Manifest,
-    mut spool: Spool<'a>,
-) -> Result<Pending<'a>, Failure> {
+    spool: &mut Spool<'_>,
+) -> Result<Pending, Failure> {
     let names = manifest.topics.iter().map(|topic| topic.name.clone());
 
     let mut reader = Reader {
-        backup: Backup::new(outage.client),
         outage,
         unavailable: BTreeSet::new(),
         topics: names.zip(0..).collect(),
         saved: &manifest.topics,
-        cursors: first_cursors().collect(),
+        cursors: DelayedCursor::starts(),
         by_id: BTreeMap::new(),
         ends: Ends::new(),
     };
     for attempt in 1..=ATTEMPTS_MAX {
-        reader.read_to_end(&mut spool).await?;
-        reader.ends = ends(outage, manifest, &reader.by_id).await;
+        reader.read_to_end(spool).await?;
+        reader.ends = ends(outage, manifest, targets(&reader.by_id)).await;
         if reader.ends.is_empty()
             || attempt == ATTEMPTS_MAX
-            || reader.await_deliveries(&mut spool).await?
+            || reader.await_deliveries(spool).await?
         {
             break;
         }
@@ -83,7 +71,7 @@ pub(super) async fn collect<'a>(
     });
 
     let mut cursors = reader.cursors.clone();
-    cursors.retain(|cursor| reader.has_records_in(split_cursor(*cursor).0));
+    cursors.retain(|cursor| reader.has_records_in(cursor.partition()));
 
     let Reader {
         unavailable,
@@ -92,7 +80,7 @@ pub(super) async fn collect<'a>(
         ..
     } = reader;
     for partition in unavailable {
-        manifest.note_unavailable(format!(
+        outage.note(format!(
             "the delayed records in partition {partition} of {DELAY_TOPIC}"
         ));
     }
@@ -102,36 +90,7 @@ pub(super) async fn collect<'a>(
         topic.ends.extend(end.map(|end| (partition, end)));
     }
 
-    Ok(Pending::new(spool, cursors, by_id))
-}
-
-/// Reads back the delayed records that an interrupted backup has saved.
-pub(super) async fn reload<'a>(
-    to: Destination<'a>,
-    manifest: &Manifest,
-) -> Result<Pending<'a>, Failure> {
-    let mut spool = Spool::create(to)?;
-    let mut by_id = BTreeMap::new();
-    for (index, topic) in manifest.topics.iter().enumerate() {
-        let saved = topic.delayed.as_ref().filter(|it| it.file.ends_with(FILE));
-        let (Destination::Directory(dir), Some(saved)) = (to, saved) else {
-            continue;
-        };
-        verify(dir, saved.stored(), drop)?;
-        let mut lines = Origin::Directory(dir).lines(saved)?;
-        while let Some(batch) = lines.line().await? {
-            // A line may be only a part of the batch with its id. So it gets an id that the brokers
-            // never use, and is recognized by its identity.
-            let id = CURSOR_MAX + 1 + by_id.len() as u64;
-            by_id.insert(id, spool_batch(&mut spool, index, &batch, None).await?);
-        }
-    }
-    let cursors = first_cursors().filter(|_| !by_id.is_empty()).collect();
-    Ok(Pending::new(spool, cursors, by_id))
-}
-
-fn first_cursors() -> impl Iterator<Item = u64> {
-    std::iter::successors(Some(0), |at| cursor_after(split_cursor(*at).0))
+    Ok(Pending::new(cursors, by_id))
 }
 
 /// Adds a batch to the spool, or its `shares` if its records would now go to other partitions.
@@ -168,37 +127,25 @@ fn end_of(ends: &Ends, one: &Stored) -> Option<Offset> {
     *ends.get(&(one.topic, one.partition))?
 }
 
-async fn ends(outage: &Outage<'_>, manifest: &Manifest, waiting: &BTreeMap<u64, Stored>) -> Ends {
+/// Returns the partitions that the batches are due for.
+fn targets(waiting: &BTreeMap<u64, Stored>) -> BTreeSet<(usize, u32)> {
     let mut partitions = BTreeSet::new();
     for one in waiting.values() {
         partitions.insert((one.topic, one.partition));
         partitions.extend(one.entries.iter().map(|it| (it.topic, it.partition)));
     }
-
-    let ends = partitions.into_iter().map(|(index, partition)| async move {
-        let topic = &manifest.topics[index];
-        let source = Source::new(outage.client, manifest.version, topic, partition);
-        // Ignore a failed lookup, so that one failing topic does not stop the backup of other
-        // topics. The same error occurs again, and is reported, when the partition is saved.
-        let end = outage.read(&topic.name, partition, source.end()).await;
-        ((index, partition), end.ok().flatten())
-    });
-    futures::stream::iter(ends)
-        .buffer_unordered(ENDS_AT_ONCE)
-        .collect()
-        .await
+    partitions
 }
 
 /// Reads the internal topic in which delayed records wait.
 struct Reader<'a> {
-    backup: Backup,
     outage: &'a Outage<'a>,
     /// The partitions of the internal topic that could not be read. They are not tried again.
     unavailable: BTreeSet<u32>,
     topics: BTreeMap<String, usize>,
     saved: &'a [SavedTopic],
     /// Where reading continues in each partition of the internal topic.
-    cursors: Vec<u64>,
+    cursors: Vec<DelayedCursor>,
     by_id: BTreeMap<u64, Stored>,
     /// The end offsets of the target partitions. Empty until they are looked up. Cleared again if
     /// the internal topic is trimmed past unread records, because the lookup must then be repeated.
@@ -211,7 +158,7 @@ impl Reader<'_> {
     async fn read_to_end(&mut self, spool: &mut Spool<'_>) -> Result<(), Failure> {
         for index in 0..self.cursors.len() {
             let cursor = self.cursors[index];
-            if self.ends.is_empty() || self.has_records_in(split_cursor(cursor).0) {
+            if self.ends.is_empty() || self.has_records_in(cursor.partition()) {
                 self.cursors[index] = self.read_partition(spool, cursor).await?;
             }
         }
@@ -231,14 +178,14 @@ impl Reader<'_> {
     async fn read_partition(
         &mut self,
         spool: &mut Spool<'_>,
-        mut cursor: u64,
-    ) -> Result<u64, Failure> {
-        let (source, _) = split_cursor(cursor);
+        mut cursor: DelayedCursor,
+    ) -> Result<DelayedCursor, Failure> {
+        let source = cursor.partition();
         if self.unavailable.contains(&source) {
             return Ok(cursor);
         }
         loop {
-            let request = self.backup.export_delayed(cursor);
+            let request = cursor.read(self.outage.client, 0);
             let page = self.outage.read(DELAY_TOPIC, source, request).await?;
             let Some(page) = page else {
                 self.unavailable.insert(source);
@@ -252,7 +199,7 @@ impl Reader<'_> {
             if page
                 .removed
                 .first()
-                .is_some_and(|(_, log_start)| *log_start > cursor)
+                .is_some_and(|(_, log_start)| *log_start > cursor.0)
             {
                 self.ends.clear();
                 self.by_id.retain(|_, one| !one.is_spread);
@@ -290,12 +237,8 @@ impl Reader<'_> {
                     })
                     .for_each(drop);
             }
-            match page
-                .next
-                .filter(|next| split_cursor(*next).0 == split_cursor(cursor).0)
-            {
-                Some(next) => cursor = next,
-                None => return Ok(cursor.max(page.end)),
+            if !cursor.advance(&page) {
+                return Ok(cursor);
             }
         }
     }

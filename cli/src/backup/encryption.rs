@@ -1,4 +1,4 @@
-//! Authenticated encryption of the objects in a backup bucket. Each object's name is authenticated
+//! Authenticated encryption of the objects in a repository. Each object's name is authenticated
 //! with its content, so an object that is copied to another name fails to decrypt.
 
 use crate::exit::Failure;

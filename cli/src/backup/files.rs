@@ -1,75 +1,67 @@
-//! The files of a backup, which hold batches or lines of JSON, and their checksums.
+//! Reads the directories that releases before 0.6.0 wrote: `manifest.json`, and whole files.
 
-use super::manifest::{Stored, at_path, hex};
-use super::private::{create_private_dir, private_file};
+use super::manifest::{Manifest, Stored, hex};
+use super::repository::BACKUPS;
 use crate::exit::Failure;
 use pubsub_core::limits::LARGE_BATCH_BYTES_MAX;
 use pubsub_core::record::{Batch, HEADER_BYTES};
 use sha2::{Digest, Sha256};
 use std::fs::File;
-use std::io::{BufWriter, Read, Seek, Write};
+use std::io::Read;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path};
 
 /// Number of bytes read at a time to compute a checksum.
 const CHUNK_BYTES: usize = 1 << 20;
+const MANIFEST: &str = "manifest.json";
+const VERSIONS: [u64; 4] = [1, 2, 4, 6];
 
-/// Writes one file of a backup, and computes its length and checksum.
-pub(super) struct FileWriter {
-    path: PathBuf,
-    file: BufWriter<File>,
-    sum: Sha256,
-    bytes: u64,
+/// Returns the error for a failed operation on a file.
+pub(super) fn at_path(what: &str, path: &Path, error: &std::io::Error) -> Failure {
+    Failure::local(format!("can't {what} {}: {error}", path.display()))
 }
 
-impl FileWriter {
-    /// Creates the file, replacing anything that an earlier attempt left.
-    pub(super) fn create(path: PathBuf) -> Result<Self, Failure> {
-        let create = || {
-            path.parent().map_or(Ok(()), create_private_dir)?;
-            private_file().open(&path)
-        };
-        let file = create().map_err(|error| at_path("create", &path, &error))?;
-        Ok(Self {
-            path,
-            file: BufWriter::new(file),
-            sum: Sha256::new(),
-            bytes: 0,
-        })
+pub(crate) fn holds_backup(dir: &Path) -> bool {
+    dir.join(MANIFEST).exists() && !dir.join(BACKUPS).exists()
+}
+
+/// Reads the manifest of a finished backup.
+pub(crate) fn manifest(dir: &Path) -> Result<Manifest, Failure> {
+    let path = dir.join(MANIFEST);
+    let text = std::fs::read(&path).map_err(|error| at_path("read", &path, &error))?;
+    let wrong = |why: String| Failure::local(format!("{} can't be used: {why}", path.display()));
+    let value: serde_json::Value =
+        serde_json::from_slice(&text).map_err(|error| wrong(error.to_string()))?;
+    if !value["version"]
+        .as_u64()
+        .is_some_and(|it| VERSIONS.contains(&it))
+    {
+        return Err(wrong(format!("its version is none of {VERSIONS:?}")));
     }
 
-    pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        self.sum.update(bytes);
-        self.bytes += u64::try_from(bytes.len()).unwrap_or_default();
-        self.file
-            .write_all(bytes)
-            .map_err(|error| at_path("write", &self.path, &error))
+    let manifest: Manifest =
+        serde_json::from_value(value).map_err(|error| wrong(error.to_string()))?;
+    let is_inside = |it: &Stored<'_>| {
+        let mut parts = it.file.components();
+        parts.all(|part| matches!(part, Component::Normal(_)))
+    };
+    if let Some(Stored { file, .. }) = manifest.files().find(|it| !is_inside(it)) {
+        let file = file.display();
+        return Err(wrong(format!(
+            "the file {file} is outside the backup directory"
+        )));
     }
-
-    /// Discards what was written.
-    pub(super) fn clear(&mut self) -> Result<(), Failure> {
-        self.sum = Sha256::new();
-        self.bytes = 0;
-        let cleared = self
-            .file
-            .rewind()
-            .and_then(|()| self.file.get_ref().set_len(0));
-        cleared.map_err(|error| at_path("write", &self.path, &error))
+    if let Some((topic, _)) = manifest.logs().find(|(_, log)| log.start > log.end) {
+        let name = &topic.name;
+        return Err(wrong(format!(
+            "a partition of topic {name} ends before it starts"
+        )));
     }
-
-    /// Syncs the file and returns its length and checksum.
-    pub(super) fn finish(mut self) -> Result<(u64, String), Failure> {
-        let mut sync = || {
-            self.file.flush()?;
-            self.file.get_ref().sync_all()?;
-            self.path
-                .parent()
-                .map_or(Ok(()), |dir| File::open(dir)?.sync_all())
-        };
-        sync().map_err(|error| at_path("write", &self.path, &error))?;
-        Ok((self.bytes, hex(self.sum)))
+    if manifest.finished.is_none() {
+        return Err(wrong("the backup was interrupted".to_owned()));
     }
+    Ok(manifest)
 }
 
 /// Reads some byte ranges of a file as if they were all of it.
@@ -181,22 +173,18 @@ mod tests {
             );
             builder.build(base, LeaderEpoch(1), 5).unwrap()
         };
-        let file = PathBuf::from("t-1/0.batches");
-        let mut writer = FileWriter::create(dir.path().join(&file)).unwrap();
-        writer
-            .write(b"discarded")
-            .and_then(|()| writer.clear())
-            .unwrap();
-        (7..9).for_each(|base| writer.write(batch(base).bytes()).unwrap());
-        let (bytes, sha256) = writer.finish().unwrap();
+        let file = Path::new("0.batches");
+        let content = Batch::all_to_link(&[batch(7), batch(8)]);
+        std::fs::write(dir.path().join(file), &content).unwrap();
+        let (bytes, sha256) = (content.len() as u64, hex(Sha256::new_with_prefix(&content)));
         let stored = Stored {
-            file: &file,
+            file,
             bytes,
             sha256: &sha256,
             chunks: &[],
         };
         verify(dir.path(), stored, |_| ()).unwrap();
-        let path = dir.path().join(&file);
+        let path = dir.path().join(file);
         let both = |mut bytes: &[u8]| [(); 2].map(|()| next_batch(&mut bytes, &path).ok());
         let mut content = std::fs::read(&path).unwrap();
         assert_eq!(both(&content), [Some(batch(7)), Some(batch(8))]);

@@ -1,34 +1,24 @@
-//! `manifest.json`, which describes a backup's contents and is stored beside the files that it
-//! lists.
+//! The manifest, which describes a backup's contents.
 
-use super::format::{
-    EXTENDED_FEATURE_LEVEL, FORMAT_CHUNKED, FORMAT_CHUNKED_EXTENDED, FORMAT_CHUNKED_LEVEL_11,
-    FORMAT_CHUNKED_QUEUES, FORMAT_PLAIN, FORMAT_STORED, FORMAT_STORED_EXTENDED,
-    FORMAT_STORED_LEVEL_11, FORMAT_STORED_QUEUES, QUEUES_FEATURE_LEVEL,
-};
 use super::missing::Missing;
-use super::private::private_file;
 use crate::exit::Failure;
+use crate::snapshot::GroupState;
 use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::backup::chunks::Chunk;
 use pubsub_core::control::image::TopicConfig;
-use pubsub_core::feature::Feature;
 use pubsub_core::ids::{ClusterId, GroupId, Offset, TopicId};
+use pubsub_core::mirror::wire::{ListedTopic, Listing};
 use pubsub_core::selector::Selector;
-use pubsub_core::wire::admin::TopicDescription;
 use pubsub_core::wire::work::WorkSettings;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::Write;
 use std::ops::Range;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
-/// Returns the error for a failed operation on a file.
-pub(crate) fn at_path(what: &str, path: &Path, error: &std::io::Error) -> Failure {
-    Failure::local(format!("can't {what} {}: {error}", path.display()))
-}
+/// The format that this program writes. A released one is never extended, because an older program
+/// would reject the new content or silently drop it.
+pub(super) const VERSION: u32 = 8;
 
 /// Returns a SHA-256 checksum in hexadecimal.
 pub(super) fn hex(sum: Sha256) -> String {
@@ -43,29 +33,18 @@ pub(super) fn checksum(bytes: &[u8]) -> String {
     hex(Sha256::new_with_prefix(bytes))
 }
 
-const NAME: &str = "manifest.json";
-/// Maximum number of characters of a topic's name that are used in its directory name.
-const NAME_CHARACTERS: usize = 200;
-
 /// The contents of a backup. Times are in RFC 3339 format.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     pub(crate) version: u32,
+    /// The feature level of the cluster. Versions before 8 do not have it.
+    #[serde(default)]
+    pub(super) feature_level: Option<u16>,
     pub(super) cluster_id: Option<ClusterId>,
     pub(crate) started: String,
-    /// The time at which the backup finished, or `None` if it was interrupted. Running the same
-    /// command again resumes an interrupted backup.
     pub(crate) finished: Option<String>,
     pub(crate) topics: Vec<SavedTopic>,
     pub(crate) groups: Vec<SavedGroup>,
-    /// Whether consumer progress and delayed records have been saved. They are saved before the
-    /// topics' records, so that they never refer to records that the backup lacks.
-    #[serde(default)]
-    pub(super) state_saved: bool,
-    /// Whether the backup should include grants and tenants. They are saved in the same step as
-    /// consumer progress and delayed records.
-    #[serde(default)]
-    pub(super) with_grants: bool,
     /// The file with the saved grants. Each line holds one grant and its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) grants: Option<SavedFile>,
@@ -75,17 +54,16 @@ pub(crate) struct Manifest {
     /// The topics that the user named, sorted; empty if all were saved.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) selected: Vec<String>,
-    /// What the backup omits, and why.
+    /// What the backup's token could not read.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) omitted: Vec<String>,
-    /// The consumer progress, group settings and records that could not be read, as text, so that
-    /// earlier releases also see that the backup is incomplete. An unavailable partition is not
-    /// listed here, but absent from its topic's `logs`.
+    /// What could not be read, as text. An unavailable partition is not listed here, but absent from
+    /// its topic's `logs`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) unavailable: BTreeSet<String>,
-    /// Whether the version is extended only because the backup is incomplete.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) basic_content: bool,
+    /// Whether the version is 4 or 5 only because the backup is incomplete.
+    #[serde(default, skip_serializing)]
+    basic_content: bool,
 }
 
 /// A file with one JSON value on each line.
@@ -95,7 +73,7 @@ pub(crate) struct SavedFile {
     pub(crate) entries: u64,
     pub(crate) bytes: u64,
     pub(crate) sha256: String,
-    /// The chunks that hold the file's content, if the backup is in a bucket.
+    /// The chunks that hold the file's content, if the backup is in a repository.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) chunks: Vec<Chunk>,
 }
@@ -115,9 +93,12 @@ pub(crate) struct SavedTopic {
     pub(crate) name: String,
     pub(super) id: TopicId,
     pub(crate) partitions: u32,
-    /// Whether the topic has gained partitions. It needs version 6 or 7.
+    /// Whether the topic has gained partitions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) grown: bool,
+    /// The id with which the saved idempotency keys are hashed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) key_space: Option<TopicId>,
     pub(crate) config: TopicConfig,
     /// Partitions whose records are saved.
     pub(crate) logs: Vec<SavedLog>,
@@ -134,25 +115,8 @@ pub(crate) struct SavedTopic {
     /// The end offset of each partition at the time when the pending delayed records were saved.
     /// The partition is saved only up to this offset. A saved delayed record may be delivered after
     /// this offset, and the backup would otherwise contain it twice.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(skip)]
     pub(super) ends: BTreeMap<u32, Offset>,
-}
-
-impl From<TopicDescription> for SavedTopic {
-    fn from(topic: TopicDescription) -> Self {
-        Self {
-            name: topic.name,
-            id: topic.id,
-            partitions: u32::try_from(topic.partition_count).unwrap_or(u32::MAX),
-            grown: false,
-            config: topic.config,
-            logs: Vec::new(),
-            progress: None,
-            delayed: None,
-            delayed_records: None,
-            ends: BTreeMap::new(),
-        }
-    }
 }
 
 /// The saved records of a partition: all that were committed and not yet deleted at one point in
@@ -174,14 +138,17 @@ pub(crate) struct SavedLog {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) records: Option<u64>,
     pub(crate) bytes: u64,
-    /// The file's checksum. It is empty if the backup is in a bucket, where only chunks have
+    /// The file's checksum. It is empty if the backup is in a repository, where only chunks have
     /// checksums.
     pub(crate) sha256: String,
-    /// The chunks that hold the batches, if the backup is in a bucket. The first chunk may begin
+    /// The chunks that hold the batches, if the backup is in a repository. The first chunk may begin
     /// before `start`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) chunks: Vec<Chunk>,
-    /// The byte ranges to restore, if the file is in a directory and is missing or corrupt.
+    /// The offsets of transactions that the backup holds only in part. A restore leaves them out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) torn: Vec<Range<Offset>>,
+    /// The byte ranges to restore, if the file has no chunks, and is missing or corrupt.
     #[serde(skip)]
     pub(crate) intact: Option<Vec<Range<u64>>>,
 }
@@ -195,8 +162,7 @@ pub(crate) struct SavedGroup {
     /// The work queue settings for each topic that the group uses as a queue.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) work: Vec<WorkSettings>,
-    /// The group's selectors with their default settings, oldest first. They need an extended
-    /// format.
+    /// The group's selectors with their default settings, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) selectors: Vec<WorkSettings>,
 }
@@ -218,17 +184,32 @@ pub(super) fn now() -> String {
 }
 
 impl SavedTopic {
+    pub(super) fn all_of(listing: Listing) -> impl Iterator<Item = Self> {
+        let level = listing.feature_level;
+        let saved = move |ListedTopic {
+                              name, id, settings, ..
+                          }| Self {
+            name: name.to_string(),
+            id,
+            partitions: settings.partitions,
+            grown: settings.grown,
+            key_space: settings.key_space_at(level),
+            config: settings.config.into(),
+            logs: Vec::new(),
+            progress: None,
+            delayed: None,
+            delayed_records: None,
+            ends: BTreeMap::new(),
+        };
+        listing.topics.into_iter().map(saved)
+    }
+
     /// Returns how many records are saved.
     pub(crate) fn records(&self) -> u64 {
         self.logs
             .iter()
             .map(|log| log.records.unwrap_or(log.end - log.start))
             .sum()
-    }
-
-    /// Returns whether every partition is saved.
-    pub(super) fn is_complete(&self) -> bool {
-        u32::try_from(self.logs.len()) == Ok(self.partitions)
     }
 
     /// Returns the partitions that are not saved.
@@ -250,18 +231,18 @@ impl SavedTopic {
         )
     }
 
-    /// Returns the path of one of the topic's files. It includes part of the topic id, because
-    /// names alone would collide on case-insensitive file systems, and after a topic is recreated.
+    /// Returns the name by which messages refer to one of the topic's files.
     pub(super) fn file(&self, file: &str) -> PathBuf {
-        let id = self.id.0.simple().to_string();
-        let name: String = self.name.chars().take(NAME_CHARACTERS).collect();
-        [format!("{name}-{}", &id[..8]), file.to_owned()]
-            .iter()
-            .collect()
+        Path::new(&self.name).join(file)
     }
 }
 
 impl SavedLog {
+    /// Returns how many of a chunk's records count. One from an earlier backup may have deleted ones.
+    pub(super) fn records_in(&self, Chunk { extent, .. }: &Chunk) -> u64 {
+        extent.records.min(extent.end.saturating_sub(self.start))
+    }
+
     /// Returns the file's path, length and checksum.
     pub(super) fn stored(&self) -> Stored<'_> {
         Stored {
@@ -270,6 +251,46 @@ impl SavedLog {
             sha256: &self.sha256,
             chunks: &self.chunks,
         }
+    }
+}
+
+impl SavedGroup {
+    /// The offsets are in the files too. These stand in for a lost file.
+    fn all_of(state: &GroupState) -> Vec<Self> {
+        let mut all = BTreeMap::new();
+        fn saved<'a>(
+            all: &'a mut BTreeMap<GroupId, SavedGroup>,
+            id: &GroupId,
+        ) -> &'a mut SavedGroup {
+            all.entry(id.clone()).or_insert_with(|| SavedGroup {
+                group: id.clone(),
+                positions: Vec::new(),
+                work: Vec::new(),
+                selectors: Vec::new(),
+            })
+        }
+
+        for head in state
+            .progress
+            .iter()
+            .filter(|it| !it.needs_others())
+            .map(|it| &it.head)
+        {
+            if let Some(id) = &head.group_id {
+                saved(&mut all, id).positions.push(SavedPosition {
+                    topic: head.topic.clone(),
+                    partition: head.partition,
+                    committed: head.committed,
+                });
+            }
+        }
+        for (id, settings) in &state.queues {
+            saved(&mut all, id).work.push(settings.clone());
+        }
+        for (id, defaults) in &state.selectors {
+            saved(&mut all, id).selectors.push(defaults.clone());
+        }
+        all.into_values().collect()
     }
 }
 
@@ -286,21 +307,15 @@ impl SavedFile {
 }
 
 impl Manifest {
-    pub(super) fn begin(
-        version: u32,
-        cluster_id: Option<ClusterId>,
-        topics: Vec<SavedTopic>,
-        groups: Vec<SavedGroup>,
-    ) -> Self {
+    pub(super) fn begin(started: String, listing: Listing, groups: &GroupState) -> Self {
         Self {
-            version,
-            cluster_id,
-            started: now(),
+            version: VERSION,
+            feature_level: Some(listing.feature_level),
+            cluster_id: Some(listing.cluster_id),
+            started,
             finished: None,
-            topics,
-            groups,
-            state_saved: false,
-            with_grants: false,
+            topics: SavedTopic::all_of(listing).collect(),
+            groups: SavedGroup::all_of(groups),
             grants: None,
             tenants: None,
             selected: Vec::new(),
@@ -310,50 +325,18 @@ impl Manifest {
         }
     }
 
-    /// Switches to the extended version of the backup's format.
-    pub(super) fn extend_format(&mut self) {
-        self.basic_content = false;
-        self.version = match self.version {
-            FORMAT_STORED => FORMAT_STORED_EXTENDED,
-            FORMAT_CHUNKED => FORMAT_CHUNKED_EXTENDED,
-            other => other,
-        };
+    /// Returns the feature level that a cluster needs to store the content.
+    pub(crate) fn required_level(&self) -> u16 {
+        self.feature_level.unwrap_or(match self.version {
+            4 | 5 if !self.basic_content => 9,
+            6 | 7 => 10,
+            _ => 8,
+        })
     }
 
-    /// Switches to the version for large queues, and for the settings of feature level 10.
-    pub(super) fn extend_format_for_queues(&mut self) {
-        self.extend_format();
-        self.version = match self.version {
-            FORMAT_STORED_EXTENDED => FORMAT_STORED_QUEUES,
-            FORMAT_CHUNKED_EXTENDED => FORMAT_CHUNKED_QUEUES,
-            other => other,
-        };
-    }
-
-    /// Switches to the version for the content of feature level 11.
-    pub(super) fn extend_format_for_level_11(&mut self) {
-        self.extend_format_for_queues();
-        self.version = match self.version {
-            FORMAT_STORED_QUEUES => FORMAT_STORED_LEVEL_11,
-            FORMAT_CHUNKED_QUEUES => FORMAT_CHUNKED_LEVEL_11,
-            other => other,
-        };
-    }
-
-    /// Returns the feature level of the content, unless brokers of release 0.3.0 can store it.
-    pub(crate) fn feature_level(&self) -> Option<u16> {
-        match self.version {
-            _ if self.basic_content => None,
-            FORMAT_STORED_EXTENDED | FORMAT_CHUNKED_EXTENDED => Some(EXTENDED_FEATURE_LEVEL),
-            FORMAT_STORED_QUEUES | FORMAT_CHUNKED_QUEUES => Some(QUEUES_FEATURE_LEVEL),
-            FORMAT_STORED_LEVEL_11 | FORMAT_CHUNKED_LEVEL_11 => Some(Feature::Release0_6.level()),
-            _ => None,
-        }
-    }
-
-    /// Returns whether everything was available, and is saved.
-    pub(super) fn is_complete(&self) -> bool {
-        self.unavailable.is_empty() && self.topics.iter().all(SavedTopic::is_complete)
+    /// Returns whether the backup is meant to have every topic, and may read them.
+    pub(super) fn is_of_whole_cluster(&self) -> bool {
+        self.selected.is_empty() && self.omitted.is_empty()
     }
 
     /// Returns what was unavailable while a finished backup was taken.
@@ -365,118 +348,6 @@ impl Manifest {
         }
         all.extend(self.unavailable.iter().map(|text| Missing::parse(text)));
         all
-    }
-
-    /// Switches to a version that release 0.3.0 refuses. It would take the backup for a complete
-    /// one, and prune the last backup that really is.
-    pub(super) fn mark_incomplete(&mut self) {
-        if self.feature_level().is_none() {
-            self.extend_format();
-            self.basic_content = true;
-        }
-    }
-
-    /// Records that the backup lacks `what`, which is not a partition of a saved topic.
-    pub(super) fn note_unavailable(&mut self, what: String) {
-        self.unavailable.insert(what);
-        self.mark_incomplete();
-    }
-
-    pub(super) fn omit_unreadable(&mut self, topic: &str) {
-        let what = format!("topic {topic}: your token is not allowed to read it");
-        if !self.omitted.contains(&what) {
-            self.omitted.push(what);
-        }
-    }
-
-    /// Makes the backup in a subdirectory the backup of `dir`. Its files stay where they are.
-    pub(super) fn move_up(&mut self, dir: &Path, subdirectory: &str) -> Result<(), Failure> {
-        let prefix = |file: &mut PathBuf| *file = Path::new(subdirectory).join(&*file);
-        for topic in &mut self.topics {
-            for log in &mut topic.logs {
-                prefix(&mut log.file);
-            }
-            for saved in topic.progress.iter_mut().chain(&mut topic.delayed) {
-                prefix(&mut saved.file);
-            }
-        }
-        for saved in self.grants.iter_mut().chain(&mut self.tenants) {
-            prefix(&mut saved.file);
-        }
-        self.store(dir)?;
-
-        let inner = dir.join(subdirectory).join(NAME);
-        std::fs::remove_file(&inner).map_err(|error| at_path("remove", &inner, &error))
-    }
-
-    /// Reads the manifest of a directory; `None` if there is none.
-    pub(crate) fn load(dir: &Path) -> Result<Option<Self>, Failure> {
-        let path = dir.join(NAME);
-        let text = match std::fs::read(&path) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            text => text.map_err(|error| at_path("read", &path, &error))?,
-        };
-        let wrong =
-            |why: String| Failure::local(format!("{} can't be used: {why}", path.display()));
-        let value: serde_json::Value =
-            serde_json::from_slice(&text).map_err(|error| wrong(error.to_string()))?;
-        match value["version"].as_u64() {
-            Some(version)
-                if [
-                    FORMAT_PLAIN,
-                    FORMAT_STORED,
-                    FORMAT_STORED_EXTENDED,
-                    FORMAT_STORED_QUEUES,
-                    FORMAT_STORED_LEVEL_11,
-                ]
-                .map(u64::from)
-                .contains(&version) => {}
-            Some(version) => {
-                let text = format!(
-                    "the backup has format version {version}, but in a directory this program reads only versions \
-                     {FORMAT_PLAIN}, {FORMAT_STORED}, {FORMAT_STORED_EXTENDED}, {FORMAT_STORED_QUEUES} and \
-                     {FORMAT_STORED_LEVEL_11}"
-                );
-                return Err(wrong(text)
-                    .hint("use the `pubsub` version that created the backup, or a newer one"));
-            }
-            None => return Err(wrong("the file is not a backup manifest".to_owned())),
-        }
-        let manifest: Self =
-            serde_json::from_value(value).map_err(|error| wrong(error.to_string()))?;
-        let inside = |path: &Path| {
-            path.components()
-                .all(|part| matches!(part, Component::Normal(_)))
-        };
-        if let Some(Stored { file, .. }) = manifest.files().find(|stored| !inside(stored.file)) {
-            return Err(wrong(format!(
-                "the manifest lists the file {}, which is outside the backup directory",
-                file.display()
-            )));
-        }
-        if let Some((topic, _)) = manifest.logs().find(|(_, log)| log.start > log.end) {
-            return Err(wrong(format!(
-                "for a partition of topic {}, the saved start offset is greater than the saved end offset",
-                topic.name
-            )));
-        }
-        Ok(Some(manifest))
-    }
-
-    /// Writes the manifest atomically, so that either the old or the new one is always there in
-    /// full.
-    pub(super) fn store(&self, dir: &Path) -> Result<(), Failure> {
-        let path = dir.join(NAME);
-        let new = dir.join("manifest.json.new");
-        let text = serde_json::to_vec_pretty(self).expect("keys are strings");
-        let write = || {
-            let mut file = private_file().open(&new)?;
-            file.write_all(&text)?;
-            file.sync_all()?;
-            std::fs::rename(&new, &path)?;
-            File::open(dir)?.sync_all()
-        };
-        write().map_err(|error| at_path("write", &path, &error))
     }
 
     pub(crate) fn topic_names(&self) -> BTreeSet<String> {
@@ -619,50 +490,4 @@ impl Manifest {
 fn selects_any(saved: &WorkSettings, topics: &BTreeSet<String>) -> bool {
     let selector = saved.topic.parse::<Selector>();
     selector.is_ok_and(|selector| topics.iter().any(|name| selector.rank(name).is_some()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use pubsub_core::backup::expiry::expired;
-
-    #[test]
-    fn a_backup_with_omissions_does_not_displace_the_last_full_one() {
-        let full = Manifest::begin(FORMAT_CHUNKED, None, Vec::new(), Vec::new());
-        let partial = Manifest {
-            omitted: vec!["topic orders".to_owned()],
-            ..full.clone()
-        };
-        let backups = [
-            (1, full.series()),
-            (2, partial.series()),
-            (3, partial.series()),
-        ];
-        assert_eq!(expired(&backups, 10), [1]);
-    }
-
-    #[test]
-    fn a_topic_is_complete_only_with_all_of_its_partitions() {
-        let with_logs = |count: u32| SavedTopic {
-            name: "orders".to_owned(),
-            id: TopicId(uuid::Uuid::nil()),
-            partitions: 2,
-            grown: false,
-            config: TopicConfig::with_copies(1, 1),
-            logs: (0..count)
-                .map(|partition| SavedLog {
-                    partition,
-                    ..SavedLog::default()
-                })
-                .collect(),
-            progress: None,
-            delayed: None,
-            delayed_records: None,
-            ends: BTreeMap::new(),
-        };
-        assert_eq!(
-            [0, 1, 2].map(|count| with_logs(count).is_complete()),
-            [false, false, true]
-        );
-    }
 }

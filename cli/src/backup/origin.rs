@@ -1,10 +1,11 @@
-//! Where a backup is read from: files, or chunks in a bucket.
+//! Where a backup is read from: files, or chunks in a repository.
 
-use super::bucket::{Bucket, DATA, Listing};
 use super::failures::Failures;
-use super::files::{Excerpt, next_batch, verify};
-use super::manifest::{Manifest, SavedFile, SavedLog, Stored, at_path};
+use super::files::{Excerpt, at_path, next_batch, verify};
+use super::manifest::{Manifest, SavedFile, SavedLog, Stored};
+use super::repository::{DATA, Listing, Repository};
 use crate::exit::Failure;
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use indicatif::ProgressBar;
 use pubsub_core::backup::chunks::Chunk;
@@ -13,7 +14,9 @@ use pubsub_core::record::Batch;
 use serde::de::DeserializeOwned;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader, Cursor};
+use std::fs::File;
+use std::io::{BufRead, BufReader};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 /// Maximum number of chunks that are downloaded concurrently for verification.
@@ -22,64 +25,58 @@ pub(super) const VERIFY_AT_ONCE: usize = 4;
 /// The location of a backup.
 #[derive(Clone, Copy)]
 pub(crate) enum Origin<'a> {
-    Directory(&'a Path),
-    Bucket(&'a Bucket),
+    /// A directory from before 0.6.0.
+    Files(&'a Path),
+    Repository(&'a Repository),
 }
 
 impl<'a> Origin<'a> {
     /// Opens a saved partition for reading at or before the last batch that precedes `offset`.
     /// Earlier chunks may be skipped.
     pub(crate) fn log(self, log: &'a SavedLog, offset: Offset) -> Result<Reader<'a>, Failure> {
-        if let (Self::Directory(dir), Some(ranges)) = (self, &log.intact) {
-            let path = dir.join(&log.file);
-            let current: Box<dyn BufRead> = match std::fs::File::open(&path) {
-                Ok(file) => Box::new(BufReader::new(Excerpt::new(file, ranges))),
-                Err(_) if ranges.is_empty() => Box::new(std::io::empty()),
-                Err(error) => return Err(at_path("read", &path, &error)),
-            };
-            return Ok(Reader {
-                path,
-                current,
-                rest: None,
-                start: 0,
-            });
-        }
-
         let first = log
             .chunks
             .partition_point(|chunk| chunk.extent.start < offset)
             .saturating_sub(1);
-        self.open(&log.file, &log.chunks[first..], log.start)
+        Ok(Reader {
+            start: log.start,
+            torn: &log.torn,
+            ..self.open(&log.file, &log.chunks[first..], log.intact.as_deref())?
+        })
     }
 
     /// Opens a file of JSON lines.
     pub(crate) fn lines(self, saved: &'a SavedFile) -> Result<Reader<'a>, Failure> {
-        self.open(&saved.file, &saved.chunks, 0)
+        self.open(&saved.file, &saved.chunks, None)
     }
 
-    fn open(self, file: &Path, chunks: &'a [Chunk], start: Offset) -> Result<Reader<'a>, Failure> {
-        Ok(match self {
-            Self::Directory(dir) => {
+    fn open(
+        self,
+        file: &Path,
+        chunks: &'a [Chunk],
+        intact: Option<&[Range<u64>]>,
+    ) -> Result<Reader<'a>, Failure> {
+        let (path, content) = match self {
+            Self::Repository(from) => (
+                file.to_owned(),
+                Content::Chunks(from, chunks.iter(), Bytes::new()),
+            ),
+            Self::Files(dir) => {
                 let path = dir.join(file);
-                let file =
-                    std::fs::File::open(&path).map_err(|error| at_path("read", &path, &error))?;
-                Reader {
-                    path,
-                    current: Box::new(BufReader::new(file)),
-                    rest: None,
-                    start: 0,
-                }
+                let open = || File::open(&path).map_err(|error| at_path("read", &path, &error));
+                let bytes: Box<dyn BufRead> = match intact {
+                    None => Box::new(BufReader::new(open()?)),
+                    Some([]) => Box::new(std::io::empty()),
+                    Some(ranges) => Box::new(BufReader::new(Excerpt::new(open()?, ranges))),
+                };
+                (path, Content::File(bytes))
             }
-            Self::Bucket(bucket) => {
-                let current = Box::new(std::io::empty());
-                let rest = Some((bucket, chunks.iter()));
-                Reader {
-                    path: file.to_owned(),
-                    current,
-                    rest,
-                    start,
-                }
-            }
+        };
+        Ok(Reader {
+            path,
+            content,
+            start: 0,
+            torn: &[],
         })
     }
 }
@@ -87,40 +84,62 @@ impl<'a> Origin<'a> {
 /// Reads batches or lines. No batch or line spans two chunks.
 pub(crate) struct Reader<'a> {
     path: PathBuf,
-    current: Box<dyn BufRead>,
-    rest: Option<(&'a Bucket, std::slice::Iter<'a, Chunk>)>,
+    content: Content<'a>,
     /// Records before this offset are skipped. A chunk inherited from an earlier backup may hold
     /// deleted records.
     start: Offset,
+    /// See [`SavedLog::torn`].
+    torn: &'a [Range<Offset>],
+}
+
+enum Content<'a> {
+    File(Box<dyn BufRead>),
+    /// The chunks to download, and the rest of the last one.
+    Chunks(&'a Repository, std::slice::Iter<'a, Chunk>, Bytes),
 }
 
 impl Reader<'_> {
     async fn has_more(&mut self) -> Result<bool, Failure> {
-        while self
-            .current
-            .fill_buf()
-            .map_err(|error| at_path("read", &self.path, &error))?
-            .is_empty()
-        {
-            let Some((bucket, chunks)) = &mut self.rest else {
-                return Ok(false);
-            };
-            let Some(chunk) = chunks.next() else {
-                return Ok(false);
-            };
-            self.current = Box::new(Cursor::new(bucket.chunk(chunk).await?));
+        match &mut self.content {
+            Content::File(file) => match file.fill_buf() {
+                Ok(rest) => Ok(!rest.is_empty()),
+                Err(error) => Err(at_path("read", &self.path, &error)),
+            },
+            Content::Chunks(repository, chunks, rest) => {
+                while rest.is_empty()
+                    && let Some(chunk) = chunks.next()
+                {
+                    *rest = repository.chunk(chunk).await?.into();
+                }
+                Ok(!rest.is_empty())
+            }
         }
-        Ok(true)
     }
 
     /// Returns the next batch; `None` at the end.
     pub(crate) async fn batch(&mut self) -> Result<Option<Batch>, Failure> {
         while self.has_more().await? {
-            let kept = next_batch(&mut self.current, &self.path)?.suffix(self.start);
             let corrupt =
                 |error| Failure::local(format!("{} is corrupt: {error}", self.path.display()));
-            if let Some(batch) = kept.map_err(corrupt)? {
+            let batch = match &mut self.content {
+                Content::File(file) => next_batch(file, &self.path)?,
+                Content::Chunks(.., rest) => Batch::take_from_link(rest).map_err(corrupt)?,
+            };
+
+            let offset = batch.base_offset();
+            let next_torn = self.torn.partition_point(|it| it.end <= offset);
+            if self
+                .torn
+                .get(next_torn)
+                .is_some_and(|it| it.start <= offset)
+            {
+                continue;
+            }
+            if offset >= self.start {
                 return Ok(Some(batch));
+            }
+            if let Some(kept) = batch.suffix(self.start).map_err(corrupt)? {
+                return Ok(Some(kept));
             }
         }
         Ok(None)
@@ -132,20 +151,20 @@ impl Reader<'_> {
             return Ok(None);
         }
         let mut line = Vec::new();
-        let value = self
-            .current
-            .read_until(b'\n', &mut line)
-            .and_then(|_| Ok(serde_json::from_slice(&line)?));
-        value
-            .map(Some)
+        let read = match &mut self.content {
+            Content::File(file) => file.read_until(b'\n', &mut line),
+            Content::Chunks(.., rest) => bytes::Buf::reader(rest).read_until(b'\n', &mut line),
+        };
+        read.and_then(|_| Ok(serde_json::from_slice(&line)?))
             .map_err(|error| at_path("read", &self.path, &error))
+            .map(Some)
     }
 }
 
 /// Verifies stored files and chunks against manifests.
 pub(crate) struct Verifier<'a> {
     origin: Origin<'a>,
-    /// The listing of the bucket's chunks, for a quick verification. If this is `Some`, the
+    /// The listing of the repository's chunks, for a quick verification. If this is `Some`, the
     /// verifier does not download chunks, and only checks that each one is listed with the expected
     /// length.
     data: Option<Listing>,
@@ -154,12 +173,12 @@ pub(crate) struct Verifier<'a> {
 }
 
 impl<'a> Verifier<'a> {
-    /// Creates a verifier. If `thorough` is false, chunks in a bucket are only checked for their
+    /// Creates a verifier. If `thorough` is false, chunks in a repository are only checked for their
     /// presence and length. Their checksums are still verified later, when the chunks are read.
     pub(crate) async fn new(origin: Origin<'a>, thorough: bool) -> Result<Self, Failure> {
         let data = match origin {
-            Origin::Bucket(bucket) if !thorough => Some(bucket.list(DATA).await?),
-            Origin::Bucket(_) | Origin::Directory(_) => None,
+            Origin::Repository(repository) if !thorough => Some(repository.list(DATA).await?),
+            Origin::Repository(_) | Origin::Files(_) => None,
         };
         Ok(Self {
             origin,
@@ -204,9 +223,9 @@ impl<'a> Verifier<'a> {
         files: impl Iterator<Item = Stored<'_>>,
         bar: &ProgressBar,
     ) -> Result<Option<Failure>, Failure> {
-        let bucket = match self.origin {
-            Origin::Bucket(bucket) => bucket,
-            Origin::Directory(dir) => {
+        let repository = match self.origin {
+            Origin::Repository(repository) => repository,
+            Origin::Files(dir) => {
                 return Ok(files
                     .filter_map(|file| verify(dir, file, |read| bar.inc(read)).err())
                     .next());
@@ -214,9 +233,9 @@ impl<'a> Verifier<'a> {
         };
         let checks = files.flat_map(|file| file.chunks).map(|chunk| async move {
             if let Some(data) = &self.data {
-                bucket.check_listed(data, chunk)?;
+                repository.check_listed(data, chunk)?;
             } else if !self.verified.borrow().contains(&chunk.object) {
-                bucket.chunk(chunk).await?;
+                repository.chunk(chunk).await?;
                 self.verified.borrow_mut().insert(chunk.object.clone());
             }
             bar.inc(chunk.bytes);
@@ -227,7 +246,7 @@ impl<'a> Verifier<'a> {
             .try_collect::<()>()
             .await
         {
-            Err(failure) if bucket.has_failed() => Err(failure),
+            Err(failure) if repository.has_failed() => Err(failure),
             checked => Ok(checked.err()),
         }
     }

@@ -1,22 +1,22 @@
 //! Saves one partition while its records are concurrently published, expired and compacted.
 
-use super::destination::{ChunkWriter, Destination, LogWriter};
-use super::files::FileWriter;
-use super::format::FORMAT_PLAIN;
-use super::manifest::{SavedLog, SavedTopic, now};
-use super::outage::is_unavailable;
+use super::manifest::{Manifest, SavedLog, SavedTopic, now};
+use super::upload::Upload;
+use super::writers::LogWriter;
 use crate::exit::Failure;
+use crate::snapshot::{Outage, is_unavailable};
+use futures::StreamExt;
 use indicatif::ProgressBar;
 use pubsub_client::Client;
 use pubsub_client::backup::{Backup, ExportPage};
-use pubsub_client::log::{BatchPage, PartitionLog};
 use pubsub_client::transport::CallError;
 use pubsub_core::backup::chunks::Extent;
 use pubsub_core::ids::{Offset, TopicId};
 use pubsub_core::record::Batch;
 use pubsub_core::wire::error::ProblemCode;
+use std::collections::BTreeMap;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// Saving a partition fails after this many consecutive read requests that make no progress.
@@ -24,64 +24,58 @@ const STALLED_MAX: u32 = 60;
 /// Pause after a read request that made no progress.
 const STALLED_PAUSE: Duration = Duration::from_millis(500);
 
-/// A partition to back up, and the clients that read it from the brokers.
+/// Maximum number of partitions that are asked for their offsets concurrently.
+pub(super) const ENDS_AT_ONCE: usize = 32;
+
+/// How far partitions can be exported, by topic index and partition; `None` if the lookup failed.
+pub(super) type Ends = BTreeMap<(usize, u32), Option<Offset>>;
+
+pub(super) async fn ends(
+    outage: &Outage<'_>,
+    manifest: &Manifest,
+    partitions: impl IntoIterator<Item = (usize, u32)>,
+) -> Ends {
+    let ends = partitions.into_iter().map(|(index, partition)| async move {
+        let topic = &manifest.topics[index];
+        let source = Source::new(outage.client, topic, partition);
+        // Ignore a failed lookup, so that one failing topic does not stop the backup of other
+        // topics. The same error occurs again, and is reported, when the partition is saved.
+        let end = outage.read(&topic.name, partition, source.end()).await;
+        ((index, partition), end.ok().flatten())
+    });
+    futures::stream::iter(ends)
+        .buffer_unordered(ENDS_AT_ONCE)
+        .collect()
+        .await
+}
+
+/// A partition to back up.
 pub(super) struct Source {
     topic: String,
     id: TopicId,
     partition: u32,
     compacted: bool,
     backup: Backup,
-    /// An ordinary HTTP reader, used instead of `backup` for brokers that do not support export.
-    plain: Option<PartitionLog>,
 }
 
 impl Source {
-    pub(super) fn new(client: &Client, format: u32, topic: &SavedTopic, partition: u32) -> Self {
-        let plain = (format == FORMAT_PLAIN).then(|| client.partition_log(&topic.name, partition));
+    pub(super) fn new(client: &Client, topic: &SavedTopic, partition: u32) -> Self {
         Self {
             topic: topic.name.clone(),
             id: topic.id,
             partition,
             compacted: topic.config.compact,
             backup: Backup::new(client),
-            plain,
         }
     }
 
-    /// Returns the high watermark.
+    /// Returns the high watermark, or the start of the oldest open transaction.
     pub(super) async fn end(&self) -> Result<Offset, CallError> {
         Ok(self.page(Offset::MAX).await?.high_watermark)
     }
 
     async fn page(&self, from: Offset) -> Result<ExportPage, CallError> {
-        let Some(plain) = &self.plain else {
-            return self.backup.export(&self.topic, self.partition, from).await;
-        };
-        let read = plain.read(Some(from).filter(|from| *from > 0)).await?;
-        let mut page = ExportPage::default();
-        // Brokers without the export API do not report the log start, so infer it from the offset
-        // of the first batch. In a compacted topic, this works only for a read from offset 0. At
-        // any later offset, a gap could be due to compaction instead of retention.
-        let first = |page: &BatchPage| {
-            page.batches
-                .first()
-                .map_or(page.high_watermark, Batch::base_offset)
-        };
-        if from == 0 {
-            page.log_start = first(&read);
-        } else if !self.compacted && first(&read) > from {
-            // Records are missing between `from` and the first batch. Retention may have deleted
-            // them, or compaction may have removed them if the topic was compacted in the past.
-            // Read from the beginning of the log to find the actual log start.
-            page.log_start = first(&plain.read(None).await?);
-        }
-        page.next = read
-            .batches
-            .last()
-            .map_or(from.max(read.high_watermark), Batch::end_offset);
-        page.batches = read.batches;
-        page.high_watermark = read.high_watermark;
-        Ok(page)
+        self.backup.export(&self.topic, self.partition, from).await
     }
 
     /// Like [`Source::page`], but if no replica can read the first records, returns an empty page
@@ -116,26 +110,12 @@ impl Source {
                 .is_some_and(|batch| saved.ends_with(batch)))
     }
 
-    /// Returns a writer that saves the partition to the backup. A backup in object storage can
-    /// reuse chunks that an earlier run uploaded. If any are reused, also returns the partition's
-    /// log start and the offset range (extent) of the last reused chunk.
+    /// Returns a writer that reuses the chunks of earlier runs. If there are any, also returns the
+    /// partition's log start and the extent of the last one.
     async fn writer<'a>(
         &self,
-        to: Destination<'a>,
-        file: &Path,
+        upload: &'a Upload<'a>,
     ) -> Result<(LogWriter<'a>, Option<(Offset, Extent)>), Stop> {
-        let upload = match to {
-            Destination::Directory(dir) => {
-                return Ok((
-                    LogWriter::File {
-                        file: FileWriter::create(dir.join(file))?,
-                        records: 0,
-                    },
-                    None,
-                ));
-            }
-            Destination::Bucket(upload) => upload,
-        };
         let start = self.page(Offset::MAX).await?.log_start;
         let mut known = upload.inherited(self.id, self.partition, start);
         let mut saved = known.chunks[..known.complete]
@@ -147,16 +127,15 @@ impl Source {
             saved = None;
             known.complete = 0;
         }
-        let writer = ChunkWriter::new(upload, (self.id, self.partition), self.compacted, known);
-        Ok((LogWriter::Chunks(writer), saved.map(|saved| (start, saved))))
+        let writer = LogWriter::new(upload, (self.id, self.partition), self.compacted, known);
+        Ok((writer, saved.map(|saved| (start, saved))))
     }
 
     /// Checks that `batch` continues the part of the log that is already saved. An unclean leader
     /// election may have truncated saved records, and the backup must not mix two versions of the
     /// log. The check is therefore needed only if the leader epoch has changed.
     async fn check_continues(&self, last: Option<Extent>, batch: &Batch) -> Result<(), Stop> {
-        let comparable = !self.compacted && self.plain.is_none();
-        match last.filter(|last| comparable && last.epoch != batch.leader_epoch()) {
+        match last.filter(|last| !self.compacted && last.epoch != batch.leader_epoch()) {
             Some(last) if !self.still_has(&last).await? => {
                 let text = format!(
                     "partition {} lost records in an unclean election while it was saved",
@@ -172,12 +151,12 @@ impl Source {
     /// Also returns the offsets that were skipped because they are corrupt.
     pub(super) async fn save(
         &self,
-        to: Destination<'_>,
+        upload: &Upload<'_>,
         file: PathBuf,
         end: Option<Offset>,
         bar: &ProgressBar,
     ) -> Result<(SavedLog, Vec<Range<Offset>>), Stop> {
-        let (mut writer, saved) = self.writer(to, &file).await?;
+        let (mut writer, saved) = self.writer(upload).await?;
         let (start, next) = saved.map_or((0, 0), |(start, saved)| (start, saved.end));
         let mut span = None::<Span>;
         let mut last = saved.map(|(_, saved)| saved);
@@ -195,12 +174,12 @@ impl Source {
             });
             let before = *span;
             if span.skip_expired(page.log_start) {
-                writer.restart(span.start)?;
+                writer.restart(span.start);
                 last = None;
                 corrupt.clear();
             }
             if let Some(gap) = gap.filter(|gap| gap.start < span.end) {
-                writer.note_gap();
+                writer.is_provisional = true;
                 // Unlike a gap from compaction, this one must not move the end.
                 span.next = gap.end.min(span.end);
                 match corrupt.last_mut().filter(|last| last.end == gap.start) {

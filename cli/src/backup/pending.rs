@@ -5,18 +5,17 @@
 //! and finally drops the records that it is known to hold twice. A delivery that it misses causes a
 //! duplicate, never a loss.
 
-use super::destination::Destination;
 use super::manifest::{Manifest, SavedTopic};
-use super::outage::Outage;
 use super::spool::{Location, SPOOL_BYTES, Spool};
+use super::writers::LineWriter;
 use crate::exit::Failure;
-use pubsub_client::backup::Backup;
-use pubsub_core::backup::{DelayedBatch, DelayedPage, split_cursor};
+use crate::snapshot::{DelayedCursor, Outage};
+use pubsub_core::backup::{DelayedBatch, DelayedPage};
 use pubsub_core::delay::records::OFFSET_SPREAD;
 use pubsub_core::ids::Offset;
 use pubsub_core::limits::DELAY_TOPIC;
 use sha2::{Digest, Sha256};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -28,7 +27,6 @@ pub(super) const DELIVERY_WAIT: Duration = Duration::from_secs(5);
 pub(super) const POLL_PAUSE: Duration = Duration::from_millis(20);
 /// The pause between reads of new deliveries, which must be read before the brokers trim them.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(500);
-pub(super) const FILE: &str = "delayed.jsonl";
 
 /// A batch of delayed records whose content is held in the spool (the backup's temporary storage).
 pub(super) struct Waiting {
@@ -85,23 +83,21 @@ pub(super) fn identity(batch: &DelayedBatch) -> Option<Identity> {
 }
 
 /// The batches that were not delivered below the chosen ends of their partitions.
-pub(super) struct Pending<'a> {
-    spool: Spool<'a>,
+pub(super) struct Pending {
     /// Where reading continues in the partitions of the internal topic that hold the batches.
-    cursors: Vec<u64>,
+    cursors: Vec<DelayedCursor>,
     by_id: BTreeMap<u64, Stored>,
     by_identity: BTreeMap<Identity, u64>,
     /// The keys in `by_id` of moved batches, by their later ids.
     moved: BTreeMap<u64, u64>,
 }
 
-impl<'a> Pending<'a> {
-    pub(super) fn new(spool: Spool<'a>, cursors: Vec<u64>, by_id: BTreeMap<u64, Stored>) -> Self {
+impl Pending {
+    pub(super) fn new(cursors: Vec<DelayedCursor>, by_id: BTreeMap<u64, Stored>) -> Self {
         let identities = by_id
             .iter()
             .filter_map(|(id, one)| Some((one.identity?, *id)));
         Self {
-            spool,
             cursors,
             by_identity: identities.collect(),
             by_id,
@@ -109,13 +105,8 @@ impl<'a> Pending<'a> {
         }
     }
 
-    /// Writes the batches to a file `name` for each topic, sorted by partition and due time.
-    pub(super) async fn write(
-        &self,
-        to: Destination<'_>,
-        topics: &mut [SavedTopic],
-        name: &str,
-    ) -> Result<(), Failure> {
+    /// Writes the batches to a file for each topic, sorted by partition and due time.
+    async fn write(&self, spool: &Spool<'_>, topics: &mut [SavedTopic]) -> Result<(), Failure> {
         let mut waiting: Vec<_> = self.by_id.values().flat_map(|one| &one.entries).collect();
         // The sort is stable, so records with the same due time keep their order. Among them,
         // those that were published under a lower partition count are older.
@@ -125,7 +116,7 @@ impl<'a> Pending<'a> {
         let mut lines = Vec::new().into_iter();
         for of_topic in waiting.chunk_by(|one, next| one.topic == next.topic) {
             let topic = &mut topics[of_topic[0].topic];
-            let mut writer = to.lines(topic.file(name))?;
+            let mut writer = LineWriter::new(spool.upload, topic.file("delayed.jsonl"));
             for _ in of_topic {
                 if lines.len() == 0 {
                     let mut places = Vec::new();
@@ -134,13 +125,13 @@ impl<'a> Pending<'a> {
                         bytes += place.length;
                         places.push(place);
                     }
-                    lines = self.spool.read(&places).await?.into_iter();
+                    lines = spool.read(&places).await?.into_iter();
                 }
                 writer
                     .write(lines.next().expect("one line was read for each entry"))
                     .await?;
             }
-            topic.delayed = Some(writer.finish().await?);
+            topic.delayed = writer.finish().await?;
             topic.delayed_records = Some(of_topic.iter().map(|one| u64::from(one.records)).sum());
         }
         Ok(())
@@ -154,11 +145,11 @@ impl<'a> Pending<'a> {
         }
     }
 
-    /// Drops the batches that the saved partitions contain, and removes the spool.
+    /// Drops the batches that the saved partitions contain, and writes the others.
     pub(super) async fn finish(
         mut self,
         outage: &Outage<'_>,
-        to: Destination<'_>,
+        spool: Spool<'_>,
         manifest: &mut Manifest,
     ) -> Result<(), Failure> {
         let mut ends = BTreeMap::new();
@@ -186,38 +177,23 @@ impl<'a> Pending<'a> {
         }
 
         let is_saved = |one: &Stored| one.delivered_at.is_some() && one.delivered_at < end_of(one);
-        let saved = self.by_id.extract_if(.., |_, one| is_saved(one));
-        let changed: BTreeSet<_> = saved.map(|(_, one)| one.topic).collect();
-        self.by_id.retain(|_, one| changed.contains(&one.topic));
-        let mut replaced = Vec::new();
-        for index in changed {
-            let topic = &mut manifest.topics[index];
-            topic.delayed_records = None;
-            replaced.extend(topic.delayed.take());
-        }
-
-        // Under a new name, because an interrupted backup resumes with the earlier file.
-        self.write(to, &mut manifest.topics, "delayed-rest.jsonl")
-            .await?;
-        to.save_progress(manifest)?;
-        replaced.iter().for_each(|saved| to.discard(&saved.file));
-        self.spool.remove().await
+        self.by_id.retain(|_, one| !is_saved(one));
+        self.write(&spool, &mut manifest.topics).await?;
+        spool.remove().await
     }
 
     /// Reads the internal topic to its end. A partition that fails is tried again in the next call.
     async fn read_deliveries(&mut self, outage: &Outage<'_>) {
-        let backup = Backup::new(outage.client);
         for index in 0..self.cursors.len() {
-            let (source, _) = split_cursor(self.cursors[index]);
             loop {
-                let request = backup.export_delayed(self.cursors[index]);
-                let Ok(Some(page)) = outage.read(DELAY_TOPIC, source, request).await else {
+                let cursor = self.cursors[index];
+                let request = cursor.read(outage.client, 0);
+                let Ok(Some(page)) = outage.read(DELAY_TOPIC, cursor.partition(), request).await
+                else {
                     break;
                 };
                 self.note(&page);
-                let next = page.next.filter(|next| split_cursor(*next).0 == source);
-                self.cursors[index] = self.cursors[index].max(next.unwrap_or(page.end));
-                if next.is_none() {
+                if !self.cursors[index].advance(&page) {
                     break;
                 }
             }
@@ -257,9 +233,7 @@ mod tests {
             identity: identity(&batch(1, 7)),
             ..Stored::default()
         };
-        let dir = tempfile::tempdir().unwrap();
-        let spool = Spool::create(Destination::Directory(dir.path())).unwrap();
-        let mut pending = Pending::new(spool, Vec::new(), BTreeMap::from([(1, stored)]));
+        let mut pending = Pending::new(Vec::new(), BTreeMap::from([(1, stored)]));
 
         for (id, publish, expected) in [(2, 8, None), (3, 7, Some(40))] {
             let mut page = DelayedPage::default();

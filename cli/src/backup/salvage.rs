@@ -1,11 +1,11 @@
 //! Reduces a manifest to the parts of a backup that are intact, for `restore --allow-partial`.
 
-use super::bucket::Bucket;
-use super::files::{next_batch, verify};
-use super::manifest::{Manifest, SavedFile, SavedLog, Stored, at_path};
+use super::files::{at_path, next_batch, verify};
+use super::manifest::{Manifest, SavedFile, SavedLog, Stored};
 use super::missing::Missing;
 use super::origin::{Origin, VERIFY_AT_ONCE};
 use super::partition::records_in;
+use super::repository::Repository;
 use crate::exit::Failure;
 use futures::StreamExt;
 use indicatif::ProgressBar;
@@ -79,8 +79,10 @@ async fn salvage_lines(
         return Ok(false);
     };
     let is_damaged = match origin {
-        Origin::Bucket(bucket) => !take_lost(bucket, &mut saved.chunks, bar).await?.is_empty(),
-        Origin::Directory(dir) => !is_intact(dir, saved.stored(), bar)?,
+        Origin::Repository(repository) => !take_lost(repository, &mut saved.chunks, bar)
+            .await?
+            .is_empty(),
+        Origin::Files(dir) => !is_intact(dir, saved.stored(), bar)?,
     };
     // Lines have no checksums of their own, so a file in a directory is lost as a whole.
     if is_damaged && saved.chunks.is_empty() {
@@ -97,11 +99,11 @@ async fn salvage_log(
     bar: &ProgressBar,
 ) -> Result<Vec<Option<Range<Offset>>>, Failure> {
     let dir = match origin {
-        Origin::Directory(dir) => dir,
-        Origin::Bucket(bucket) => {
+        Origin::Files(dir) => dir,
+        Origin::Repository(repository) => {
             let mut lost = Vec::new();
-            for Chunk { extent, .. } in take_lost(bucket, &mut log.chunks, bar).await? {
-                let live = extent.records.min(extent.end.saturating_sub(log.start));
+            for chunk in take_lost(repository, &mut log.chunks, bar).await? {
+                let (live, extent) = (log.records_in(&chunk), chunk.extent);
                 log.records = log.records.map(|records| records.saturating_sub(live));
                 let offsets = extent.start.max(log.start)..extent.end;
                 if !offsets.is_empty() {
@@ -139,12 +141,12 @@ async fn salvage_log(
 
 /// Removes the missing and corrupt chunks from `chunks`, and returns them.
 async fn take_lost(
-    bucket: &Bucket,
+    repository: &Repository,
     chunks: &mut Vec<Chunk>,
     bar: &ProgressBar,
 ) -> Result<Vec<Chunk>, Failure> {
     let checks = std::mem::take(chunks).into_iter().map(|chunk| async move {
-        let checked = bucket.chunk(&chunk).await.map(drop);
+        let checked = repository.chunk(&chunk).await.map(drop);
         (chunk, checked)
     });
     let mut checks = futures::stream::iter(checks).buffered(VERIFY_AT_ONCE);
@@ -154,7 +156,7 @@ async fn take_lost(
         bar.inc(chunk.bytes);
         match checked {
             Ok(()) => chunks.push(chunk),
-            Err(failure) if bucket.has_failed() => return Err(failure),
+            Err(failure) if repository.has_failed() => return Err(failure),
             Err(failure) => {
                 failure.warn("skipped");
                 lost.push(chunk);

@@ -1,16 +1,15 @@
-//! One run of `pubsub backup` that writes into a bucket.
+//! One run of `pubsub backup`.
 //!
 //! Concurrent runs cannot conflict, because each run writes only objects whose names contain its
 //! own id. They therefore need neither a lock nor conditional writes, which not every server
 //! supports.
 //!
-//! Until a run writes its manifest, it keeps a checkpoint object in the bucket. The checkpoint
+//! Until a run writes its manifest, it keeps a checkpoint object in the repository. The checkpoint
 //! prevents pruning from deleting the run's own chunks, and the chunks that the run reuses
 //! (inherits) from earlier runs.
 
-use super::bucket::{BACKUPS, Bucket, DATA, Listing, RUNS, Unread, json, new_id};
-use super::format::FORMAT_CHUNKED;
 use super::manifest::{Manifest, checksum};
+use super::repository::{BACKUPS, DATA, Listing, RUNS, Repository, Unread, json, new_id};
 use crate::exit::Failure;
 use crate::signals::say;
 use pubsub_core::backup::chunks::{Chunk, Extent, Uploaded};
@@ -33,8 +32,7 @@ const SOURCES_MAX: usize = 16;
 /// one of those runs is deleted while the new run starts, the start is retried.
 const STARTS_MAX: usize = 5;
 
-/// The progress of an unfinished backup run, stored in the bucket as the object `runs/ID`. It
-/// only lists chunks, so its format version does not depend on the backup's content.
+/// The progress of an unfinished backup run, stored as the object `runs/ID`.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Checkpoint {
     /// The names of all chunks from earlier runs that this run may reuse. Pruning does not delete
@@ -48,8 +46,8 @@ pub(crate) struct Checkpoint {
 
 impl Checkpoint {
     /// Reads the checkpoint of a run.
-    pub(crate) async fn load(bucket: &Bucket, id: &str) -> Result<Self, Unread> {
-        bucket.document(RUNS, id).await
+    pub(crate) async fn load(repository: &Repository, id: &str) -> Result<Self, Unread> {
+        repository.document(RUNS, id).await
     }
 
     fn of(manifest: &Manifest) -> Self {
@@ -82,18 +80,18 @@ impl Checkpoint {
     /// reuse. For each topic in `manifest`, the chunks come from the newest earlier run that saved
     /// the topic. Also returns the folder and id of each earlier run that was used.
     async fn inherit(
-        bucket: &Bucket,
+        repository: &Repository,
         manifest: &Manifest,
     ) -> Result<(Self, Vec<(&'static str, String)>), Failure> {
-        let mut all: BTreeMap<_, _> = bucket
+        let mut all: BTreeMap<_, _> = repository
             .list(RUNS)
             .await?
             .into_keys()
             .map(|id| (id, RUNS))
             .collect();
-        let backups = bucket.list(BACKUPS).await?;
+        let backups = repository.list(BACKUPS).await?;
         if let Some(newest) = backups.keys().next_back()
-            && let Err(Unread::Other(failure)) = bucket.manifest(newest).await
+            && let Err(Unread::Other(failure)) = repository.manifest(newest).await
         {
             return Err(failure);
         }
@@ -102,9 +100,9 @@ impl Checkpoint {
         let mut used = Vec::new();
         for (id, folder) in all.into_iter().rev().take(SOURCES_MAX) {
             let (earlier, is_predecessor) = match folder {
-                RUNS => (Self::load(bucket, &id).await, false),
+                RUNS => (Self::load(repository, &id).await, false),
                 _ => {
-                    let earlier = bucket.manifest(&id).await;
+                    let earlier = repository.manifest(&id).await;
                     let is_predecessor = earlier
                         .as_ref()
                         .is_ok_and(|it| it.series() == manifest.series());
@@ -113,11 +111,11 @@ impl Checkpoint {
             };
             let mut earlier = match earlier {
                 Ok(earlier) => earlier,
-                Err(unread) if bucket.has_failed() => return Err(unread.into()),
+                Err(unread) if repository.has_failed() => return Err(unread.into()),
                 Err(_) => {
                     say(&format!(
                         "[WARN] {}/{folder}/{id} cannot be read and is not built upon",
-                        bucket.url
+                        repository.url
                     ));
                     continue;
                 }
@@ -155,9 +153,9 @@ impl Checkpoint {
 
 /// A backup that is being uploaded.
 pub(super) struct Upload<'a> {
-    pub(super) bucket: &'a Bucket,
+    pub(super) repository: &'a Repository,
     pub(super) id: String,
-    /// The listing of the bucket's chunks, taken after this run's first checkpoint was written.
+    /// The listing of the repository's chunks, taken after this run's first checkpoint was written.
     /// That checkpoint protects the reused chunks from pruning, so their entries in the listing
     /// stay valid.
     data: Listing,
@@ -176,12 +174,12 @@ impl<'a> Upload<'a> {
     /// Starts a backup run by writing its first checkpoint. If `full` is true, the run reuses no
     /// chunks from earlier runs.
     pub(super) async fn start(
-        bucket: &'a Bucket,
+        repository: &'a Repository,
         manifest: &Manifest,
         full: bool,
     ) -> Result<Self, Failure> {
         for _ in 0..STARTS_MAX {
-            let (mut checkpoint, mut used) = Checkpoint::inherit(bucket, manifest).await?;
+            let (mut checkpoint, mut used) = Checkpoint::inherit(repository, manifest).await?;
             if full {
                 checkpoint = Checkpoint::default();
                 used = Vec::new();
@@ -195,21 +193,21 @@ impl<'a> Upload<'a> {
                 .for_each(|topic| _ = checkpoint.logs.entry(topic.id).or_default());
             let id = new_id();
             let renewed = SystemTime::now();
-            bucket
-                .put_document(RUNS, &id, FORMAT_CHUNKED, json(&checkpoint))
+            repository
+                .put_document(RUNS, &id, json(&checkpoint))
                 .await?;
             // Check that the earlier runs still exist. If they do, pruning has not deleted their
             // chunks. From now on, the new checkpoint protects the chunks that this run reuses.
-            let runs = bucket.list(RUNS).await?;
-            let backups = bucket.list(BACKUPS).await?;
+            let runs = repository.list(RUNS).await?;
+            let backups = repository.list(BACKUPS).await?;
             if used
                 .iter()
                 .all(|(folder, id)| if *folder == RUNS { &runs } else { &backups }.contains_key(id))
             {
                 return Ok(Self {
-                    bucket,
+                    repository,
                     id,
-                    data: bucket.list(DATA).await?,
+                    data: repository.list(DATA).await?,
                     checkpoint: RefCell::new(checkpoint),
                     changed: Cell::new(false),
                     renewed: Cell::new(renewed),
@@ -217,10 +215,10 @@ impl<'a> Upload<'a> {
                     bytes: Cell::new(0),
                 });
             }
-            bucket.delete(RUNS, &[id]).await?;
+            repository.delete(RUNS, &[id]).await?;
         }
         Err(
-            Failure::local(format!("other commands keep changing {}", bucket.url))
+            Failure::local(format!("other commands keep changing {}", repository.url))
                 .hint("try again later"),
         )
     }
@@ -239,7 +237,7 @@ impl<'a> Upload<'a> {
     }
 
     fn exists(&self, chunk: &Chunk) -> bool {
-        self.bucket.check_listed(&self.data, chunk).is_ok()
+        self.repository.check_listed(&self.data, chunk).is_ok()
     }
 
     /// Records a partition's progress for the next checkpoint.
@@ -272,7 +270,7 @@ impl<'a> Upload<'a> {
             sha256,
             extent,
         );
-        self.bucket.put_chunk(&chunk, content).await?;
+        self.repository.put_chunk(&chunk, content).await?;
         self.bytes.set(self.bytes.get() + chunk.bytes);
         Ok(chunk)
     }
@@ -308,14 +306,14 @@ impl<'a> Upload<'a> {
         }
     }
 
-    /// Saves the run's progress by writing its checkpoint to the bucket.
+    /// Saves the run's progress by writing its checkpoint to the repository.
     pub(super) async fn write_checkpoint(&self) -> Result<(), Failure> {
         self.check_protected()?;
         self.changed.set(false);
         let sent = SystemTime::now();
         let content = json(&*self.checkpoint.borrow());
-        self.bucket
-            .put_document(RUNS, &self.id, FORMAT_CHUNKED, content)
+        self.repository
+            .put_document(RUNS, &self.id, content)
             .await?;
         self.renewed.set(sent);
         Ok(())
@@ -333,11 +331,11 @@ impl<'a> Upload<'a> {
     /// Writes the manifest, which turns the run into a finished backup.
     pub(super) async fn commit(&self, manifest: &Manifest) -> Result<(), Failure> {
         self.check_protected()?;
-        self.bucket
-            .put_document(BACKUPS, &self.id, manifest.version, json(manifest))
+        self.repository
+            .put_document(BACKUPS, &self.id, json(manifest))
             .await?;
         if self
-            .bucket
+            .repository
             .delete(RUNS, std::slice::from_ref(&self.id))
             .await
             .is_err()

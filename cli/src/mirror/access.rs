@@ -1,10 +1,11 @@
 //! Copies grants and tenants on request, and otherwise warns if clients could not use the target.
 
-use super::cluster::{Access, Cluster};
+use super::cluster::Cluster;
 use super::source::Source;
 use crate::exit::Failure;
 use crate::output::list;
 use crate::signals::say;
+use crate::snapshot::Access;
 use std::collections::BTreeMap;
 
 /// Keeps the target's grants and tenants like the source's.
@@ -104,12 +105,12 @@ fn revoked<'a, T>(
 /// Compares the target's grants and tenants with the source's. Without those, which only an
 /// administrator of Pubsub can read, it checks that the target has any.
 pub(super) async fn warn(source: Option<&Source>, target: &Cluster) {
-    let ours = match target.access().await {
+    let (ours, is_enforced) = match target.access().await {
         Ok(ours) => ours,
         Err(failure) => return failure.warn("can't check the target's grants and tenants"),
     };
     let theirs = match source {
-        Some(Source::Pubsub(cluster)) => cluster.access().await.unwrap_or_default(),
+        Some(Source::Pubsub(cluster)) => cluster.access().await.unwrap_or_default().0,
         Some(Source::Kafka(_)) | None => Access::default(),
     };
 
@@ -126,7 +127,7 @@ pub(super) async fn warn(source: Option<&Source>, target: &Cluster) {
             ));
         }
     }
-    if ours.is_enforced && ours.grants.is_empty() && ours.tenants.is_empty() {
+    if is_enforced && ours.grants.is_empty() && ours.tenants.is_empty() {
         say("[WARN] the target has no grants or tenants, so it accepts only administrators");
     }
 }

@@ -4,36 +4,32 @@
 //! leave a hung broker early. Changes of modes and of state are not: a broker that only paused
 //! would apply an abandoned change after newer ones.
 
-use super::content::{End, GroupState, Page, SourceTopic, SourceTopics, only};
+use super::content::{End, Page, SourceTopic, SourceTopics, only};
 use crate::connection::Connection;
 use crate::exit::Failure;
+use crate::snapshot::{self, Access, DelayedCursor, GroupState, Outage, TRUE};
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
 use pubsub_client::Client;
 use pubsub_client::admin::Admin;
 use pubsub_client::brokers::parse_list;
 use pubsub_client::credentials::Credentials;
 use pubsub_client::transport::{Request, TransportConfig, segment};
-use pubsub_core::access::GrantSpecs;
-use pubsub_core::backup::{DelayedPage, ProgressPage, WITH_DISCARDED_HEADER, WITH_PARTS_HEADER};
+use pubsub_core::backup::{DelayedPage, WITH_KEYS_HEADER};
 use pubsub_core::health::assessment::Cause;
-use pubsub_core::ids::{At, GroupId, Offset, Reader, TopicName};
+use pubsub_core::ids::{At, Offset, Reader, TopicName};
 use pubsub_core::mirror::wire::{
     Action, Export, Exported, FRAMED_MEDIA_TYPE, ITEMS_MAX, Import, Imported, ItemResult, Listing,
-    METADATA_VERSION_HEADER, ModeChange, ModeChanges, ModesChanged, Position, Settle, Settled,
-    StateChange, StateChanges, frame, unframe,
+    ModeChange, ModeChanges, ModesChanged, Position, Settle, Settled, StateChange, StateChanges,
+    frame, unframe,
 };
 use pubsub_core::record::Batch;
 use pubsub_core::tenancy::tenant_of_reader;
-use pubsub_core::wire::admin::{GroupList, GroupStatus, TopicPatch};
+use pubsub_core::wire::admin::TopicPatch;
 use pubsub_core::wire::error::ProblemCode;
-use pubsub_core::wire::tenants::{Tenant, TenantDescription};
-use pubsub_core::wire::work::WorkSettings;
+use pubsub_core::wire::tenants::TenantDescription;
 use reqwest::Method;
-use reqwest::header::HeaderValue;
 use serde_json::Value;
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -43,26 +39,11 @@ const RETRY_DEADLINE: Duration = Duration::from_secs(10);
 /// The timeout of one attempt. It exceeds the time that a broker waits for a leader.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The timeout for a page of state, for which a broker may replay a log.
-const STATE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The number of groups that are described concurrently.
-const GROUPS_AT_ONCE: usize = 16;
-
 /// Changes of state share a request up to this many bytes.
 const STATE_BYTES_MAX: usize = 1 << 20;
 
 /// A cluster whose metadata stays older than this program's changes for this long has lost them.
 const REBUILT_AFTER: Duration = Duration::from_secs(10);
-
-/// Who may use a cluster.
-#[derive(Default, PartialEq)]
-pub(super) struct Access {
-    /// Whether authentication is on.
-    pub(super) is_enforced: bool,
-    pub(super) grants: GrantSpecs,
-    pub(super) tenants: BTreeMap<String, Tenant>,
-}
 
 pub(super) struct Cluster {
     client: Client,
@@ -107,8 +88,7 @@ impl Cluster {
 
     /// Lists the topics that were ever frozen or a mirror, or with `all` every topic.
     pub(super) async fn list(&self, all: bool) -> Result<Listing, Failure> {
-        let request = Request::get("/admin/mirrors").query_opt("all", all.then_some(true));
-        let listing: Listing = self.client.transport().json(request.probed()).await?;
+        let listing = snapshot::topics(&self.client, all).await?;
 
         // Old metadata would make a worker believe that it has lost its topics.
         if listing.at < self.changed_at.get() {
@@ -264,7 +244,8 @@ impl Cluster {
         &self,
         export: &Export,
     ) -> Result<(Vec<(ItemResult<Exported>, Bytes)>, bool), Failure> {
-        let request = post("/mirror/export").json(export).probed();
+        let request = post("/mirror/export").header(WITH_KEYS_HEADER, TRUE);
+        let request = request.json(export).probed();
         let answer = self.client.transport().send(request).await?;
         let pages = unframe(answer.body.clone()).ok_or_else(malformed)?;
         Ok((one_each(pages, export.positions.len())?, answer.retries > 0))
@@ -285,24 +266,22 @@ impl Cluster {
     }
 
     /// Applies changes of offsets, queues and delayed records, in no particular order.
-    pub(super) async fn apply(&self, changes: Vec<StateChange>) -> Result<(), Failure> {
-        let mut requests: Vec<Vec<StateChange>> = Vec::new();
-        let mut bytes = 0;
-        for change in changes {
-            let size = serde_json::to_vec(&change).expect("plain data").len();
-            match requests.last_mut() {
-                Some(last) if last.len() < ITEMS_MAX && bytes + size <= STATE_BYTES_MAX => {
-                    bytes += size;
-                    last.push(change);
-                }
-                _ => {
-                    bytes = size;
-                    requests.push(vec![change]);
-                }
+    pub(super) async fn apply(
+        &self,
+        changes: impl IntoIterator<Item = StateChange>,
+    ) -> Result<(), Failure> {
+        let mut sized = changes
+            .into_iter()
+            .map(|it| (serde_json::to_vec(&it).expect("plain data").len(), it))
+            .peekable();
+        while let Some((mut bytes, first)) = sized.next() {
+            let mut changes = vec![first];
+            while changes.len() < ITEMS_MAX
+                && let Some((size, next)) = sized.next_if(|it| bytes + it.0 <= STATE_BYTES_MAX)
+            {
+                bytes += size;
+                changes.push(next);
             }
-        }
-
-        for changes in requests {
             let request = post("/mirror/state").json(&StateChanges { changes });
             self.client.transport().send(request).await?;
         }
@@ -310,40 +289,7 @@ impl Cluster {
     }
 
     pub(super) async fn groups(&self) -> Result<GroupState, Failure> {
-        let mut state = GroupState::default();
-
-        let mut next = Some(0);
-        while let Some(cursor) = next {
-            let request = self
-                .state_page("/export/progress", cursor)
-                .header(WITH_DISCARDED_HEADER, HeaderValue::from_static("true"))
-                .header(WITH_PARTS_HEADER, HeaderValue::from_static("true"));
-            let page: ProgressPage = self.client.transport().json(request).await?;
-            state.progress.extend(page.progress);
-            next = page.next;
-        }
-
-        let request = Request::get("/groups").probed();
-        let listed: GroupList = self.client.transport().json(request).await?;
-        let mut described = futures::stream::iter(listed.groups)
-            .map(|group| self.describe(group.group_id))
-            .buffered(GROUPS_AT_ONCE);
-        while let Some(found) = described.try_next().await? {
-            if let Some(group) = found {
-                add_settings(&mut state, group)?;
-            }
-        }
-        Ok(state)
-    }
-
-    /// Returns `None` if the group was deleted after it was listed.
-    async fn describe(&self, group: String) -> Result<Option<GroupStatus>, Failure> {
-        let request = Request::get(format!("/groups/{}", segment(&group))).probed();
-        match self.client.transport().json::<GroupStatus>(request).await {
-            Ok(status) => Ok(Some(status)),
-            Err(error) if error.problem_code() == Some(ProblemCode::GroupNotFound) => Ok(None),
-            Err(error) => Err(error.into()),
-        }
+        GroupState::read(&Outage::fatal(&self.client), self.changed_at.get().version).await
     }
 
     pub(super) async fn has_corrupt_data(&self) -> Result<bool, Failure> {
@@ -353,26 +299,20 @@ impl Cluster {
         Ok(faults.any(|fault| fault["cause"] == Cause::CorruptData.name()))
     }
 
-    pub(super) async fn access(&self) -> Result<Access, Failure> {
+    /// Returns the grants and tenants without secrets, and whether authentication is on.
+    pub(super) async fn access(&self) -> Result<(Access, bool), Failure> {
         let transport = self.client.transport();
         let get = |path: &'static str| Request::get(path).probed();
         let session: Value = transport.json(get("/session")).await?;
         let grants = transport.json(get("/admin/grants")).await?;
         let tenants: Vec<TenantDescription> = transport.json(get("/admin/tenants")).await?;
 
-        let entry = |it: TenantDescription| (it.name, it.tenant);
-        Ok(Access {
-            is_enforced: !session["subject"].is_null(),
-            grants,
-            tenants: tenants.into_iter().map(entry).collect(),
-        })
+        let tenants = tenants.into_iter().map(|it| (it.name, it.tenant)).collect();
+        Ok((Access { grants, tenants }, !session["subject"].is_null()))
     }
 
-    /// Like [`Self::access`], with the verifiers of SCRAM users.
     pub(super) async fn export_access(&self) -> Result<Access, Failure> {
-        let mut access = self.access().await?;
-        access.grants = self.admin().export_grants().await?;
-        Ok(access)
+        Ok(Access::read(&self.client).await?)
     }
 
     pub(super) fn admin(&self) -> Admin {
@@ -419,23 +359,13 @@ impl Cluster {
         }
     }
 
-    pub(super) async fn delayed(&self, cursor: u64) -> Result<DelayedPage, Failure> {
-        let request = self.state_page("/export/delayed", cursor);
-        Ok(self.client.transport().json(request).await?)
+    pub(super) async fn delayed(&self, cursor: DelayedCursor) -> Result<DelayedPage, Failure> {
+        let version = self.changed_at.get().version;
+        Ok(cursor.read(&self.client, version).await?)
     }
 
     pub(super) async fn count_delayed(&self, topic: &TopicName) -> Result<u64, Failure> {
         Ok(self.client.admin().count_delayed(topic.as_str()).await?)
-    }
-
-    /// Returns a request that only a broker with this program's changes serves.
-    fn state_page(&self, path: &'static str, cursor: u64) -> Request {
-        let version = HeaderValue::from(self.changed_at.get().version);
-        Request::get(path)
-            .header(METADATA_VERSION_HEADER, version)
-            .query("cursor", cursor)
-            .patience(STATE_TIMEOUT)
-            .probed()
     }
 }
 
@@ -454,7 +384,7 @@ fn post(path: &'static str) -> Request {
 
 fn page(head: Exported, body: Bytes, was_retried: bool) -> ItemResult<Page> {
     Ok(Page {
-        batches: Batch::decode_all(body).map_err(|error| error.to_string())?,
+        batches: Batch::all_from_link(body).map_err(|error| error.to_string())?,
         next: head.next,
         log_start: head.log_start,
         end: head.end,
@@ -462,28 +392,6 @@ fn page(head: Exported, body: Bytes, was_retried: bool) -> ItemResult<Page> {
         term: head.term,
         began_ms: head.began_ms,
     })
-}
-
-fn add_settings(state: &mut GroupState, group: GroupStatus) -> Result<(), Failure> {
-    let name = GroupId::try_from(group.group_id.as_str())
-        .map_err(|error| Failure::local(error.to_string()))?;
-
-    for selector in &group.selectors {
-        let defaults = selector.settings().map_err(|error| {
-            Failure::local(format!(
-                "group {name} has settings that this program can't copy: {error}"
-            ))
-        })?;
-        state.selectors.push((name.clone(), defaults));
-    }
-
-    for mut queue in group.work {
-        let principal = queue.dead_letter_principal.take();
-        let mut settings = WorkSettings::from(queue);
-        settings.dead_letter_principal = principal;
-        state.queues.push((name.clone(), settings));
-    }
-    Ok(())
 }
 
 fn one_each<T>(results: Vec<T>, count: usize) -> Result<Vec<T>, Failure> {

@@ -1,13 +1,10 @@
 //! What a source returns.
 
 use crate::exit::Failure;
-use pubsub_core::backup::Progress;
-use pubsub_core::ids::{GroupId, Offset, Reader, TopicName};
+use pubsub_core::ids::{Offset, TopicName};
 use pubsub_core::mirror::Status;
 use pubsub_core::mirror::wire::{ItemResult, TopicSettings};
 use pubsub_core::record::Batch;
-use pubsub_core::wire::work::WorkSettings;
-use std::collections::BTreeSet;
 
 pub(super) struct SourceTopics {
     pub(super) cluster_id: String,
@@ -49,57 +46,6 @@ pub(super) struct End {
     pub(super) offset: Offset,
     /// Whether the topic is frozen and the end can no longer change.
     pub(super) is_final: bool,
-}
-
-/// The state of a cluster's groups and consumers.
-#[derive(Debug, Default)]
-pub(super) struct GroupState {
-    pub(super) progress: Vec<Progress>,
-    pub(super) queues: Vec<(GroupId, WorkSettings)>,
-    /// Each group's selectors with their defaults, oldest first.
-    pub(super) selectors: Vec<(GroupId, WorkSettings)>,
-}
-
-impl GroupState {
-    /// Returns the topics and readers whose progress or queue `other` lacks entirely.
-    pub(super) fn absent_from(&self, other: &Self) -> BTreeSet<(String, Reader)> {
-        let of_progress = |state: &Self| -> BTreeSet<_> {
-            let entries = state.progress.iter();
-            entries.map(|it| (it.topic.clone(), it.reader())).collect()
-        };
-        let of_queues = |state: &Self| -> BTreeSet<_> {
-            let queues = state.queues.iter();
-            queues
-                .map(|(id, it)| (it.topic.clone(), Reader::Group(id.clone())))
-                .collect()
-        };
-
-        let mut absent = &of_progress(self) - &of_progress(other);
-        absent.extend(&of_queues(self) - &of_queues(other));
-        absent
-    }
-
-    /// Returns pairs of a topic, and one to which its finished jobs or dead letters were moved.
-    pub(super) fn moves(&self) -> impl Iterator<Item = (&String, &str)> {
-        let dead_letters = self
-            .queues
-            .iter()
-            .filter_map(|(_, it)| Some((&it.topic, it.dead_letter_topic.as_deref()?)));
-        let redrives = self
-            .progress
-            .iter()
-            .filter_map(|it| Some((&it.topic, it.redriven.as_ref()?.topic.as_str())));
-        dead_letters.chain(redrives)
-    }
-
-    /// Removes a reader's progress and queue in a topic, and its selectors.
-    pub(super) fn remove(&mut self, topic: &str, reader: &Reader) {
-        self.progress
-            .retain(|it| it.topic != topic || it.reader() != *reader);
-        self.queues
-            .retain(|(id, it)| it.topic != topic || Reader::Group(id.clone()) != *reader);
-        self.selectors.retain(|(id, _)| reader.group() != Some(id));
-    }
 }
 
 /// Gives the failure of a whole request to each of its `count` items.

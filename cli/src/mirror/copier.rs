@@ -14,6 +14,7 @@ use futures::future::{join, join_all};
 use pubsub_core::backup::IMPORT_BATCHES_MAX;
 use pubsub_core::ids::Offset;
 use pubsub_core::mirror::wire::{Extension, ITEMS_MAX, Import, ItemResult};
+use pubsub_core::record::Batch;
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -132,6 +133,8 @@ pub(super) struct Copier<'a> {
     pub(super) slots: Vec<Slot<'a>>,
     /// Set when reading continues after a failure, or in another term.
     pub(super) has_recovered: Cell<bool>,
+    /// Whether the target accepts idempotency keys.
+    copies_keys: bool,
 }
 
 impl<'a> Copier<'a> {
@@ -162,6 +165,7 @@ impl<'a> Copier<'a> {
             target,
             slots,
             has_recovered: Cell::new(false),
+            copies_keys: plan.has_level_11,
         }
     }
 
@@ -301,7 +305,11 @@ impl<'a> Copier<'a> {
             match page.and_then(|page| check_end(&page, from).map(|()| page)) {
                 // The import that ran meanwhile has failed.
                 Ok(_) if slot.next.get().is_none() => {}
-                Ok(page) => {
+                Ok(mut page) => {
+                    if !self.copies_keys {
+                        let batches = page.batches.into_iter();
+                        page.batches = batches.map(|it| it.with_receipts(&[])).collect();
+                    }
                     if from == page.end {
                         slot.blocked_since.set(None);
                     } else if page.next == from && (index == 0 || !is_crowded) {
@@ -408,11 +416,10 @@ fn part_of<'s, 'a>(
     }
 
     slot.next.set(Some(next));
-    let bytes: Vec<&[u8]> = page.batches.iter().map(|it| &it.bytes()[..]).collect();
     Some(Part {
         slot,
         import: slot.import(from, next, page.log_start),
-        batches: Bytes::from(bytes.concat()),
+        batches: Batch::all_to_link(&page.batches),
     })
 }
 

@@ -5,9 +5,10 @@
 //! source has delivered is removed only after the mirror has the delivered records.
 
 use super::cluster::Cluster;
-use super::plan::Link;
+use super::plan::{Link, Plan};
 use super::source::Source;
 use crate::exit::Failure;
+use crate::snapshot::DelayedCursor;
 use pubsub_core::backup::{DelayedBatch, DelayedPage, cursor_after, split_cursor};
 use pubsub_core::mirror::delayed::{Fingerprint, fingerprint};
 use pubsub_core::mirror::wire::StateEdit;
@@ -24,7 +25,7 @@ type Counts = BTreeMap<Fingerprint, usize>;
 /// The pending publishes of the mirrored topics in one cluster.
 struct Index {
     /// Where to continue reading each partition of the log.
-    cursors: Vec<u64>,
+    cursors: Vec<DelayedCursor>,
     /// The index of the link and the fingerprint, by the id in the export.
     entries: BTreeMap<u64, (usize, Fingerprint)>,
     counts: Counts,
@@ -32,9 +33,8 @@ struct Index {
 
 impl Default for Index {
     fn default() -> Self {
-        let first_cursors = std::iter::successors(Some(0), |at| cursor_after(split_cursor(*at).0));
         Self {
-            cursors: first_cursors.collect(),
+            cursors: DelayedCursor::starts(),
             entries: BTreeMap::new(),
             counts: Counts::new(),
         }
@@ -59,11 +59,7 @@ impl Index {
             }
         }
 
-        let cursor = self.cursors[partition];
-        let is_here = |next: &u64| split_cursor(*next).0 == split_cursor(cursor).0;
-        let next = page.next.filter(is_here);
-        self.cursors[partition] = next.unwrap_or(cursor.max(page.end));
-        next.is_some()
+        self.cursors[partition].advance(page)
     }
 
     async fn read_target(&mut self, target: &Cluster, links: &[Link]) -> Result<(), Failure> {
@@ -129,9 +125,10 @@ impl Delayed {
         &mut self,
         source: &Source,
         target: &Cluster,
-        links: &[Link],
+        plan: &Plan,
         witness: &mut Witness,
     ) -> Result<(), Failure> {
+        let links = &plan.links[..];
         self.target.read_target(target, links).await?;
         let mut stored = self.target.counts.clone();
 
@@ -139,14 +136,17 @@ impl Delayed {
             let mut has_more = true;
             while has_more {
                 let cursor = self.source.cursors[partition];
-                let page = source.delayed(cursor).await?;
+                let mut page = source.delayed(cursor).await?;
+                for entry in &mut page.added {
+                    entry.receipt.take_if(|_| !plan.has_level_11);
+                }
                 has_more = self.source.apply(partition, &page, links);
-                witness.observe(cursor, &page, &self.source);
+                witness.observe(cursor.0, &page, &self.source);
 
                 let missing = self.missing(page.added, &mut stored).into_iter();
                 let changes = missing
                     .map(|((link, _), entries)| links[link].change(StateEdit::AddDelayed(entries)));
-                target.apply(changes.collect()).await?;
+                target.apply(changes).await?;
             }
         }
         Ok(())

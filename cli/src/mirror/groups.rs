@@ -1,13 +1,15 @@
-//! Finds the changes that make the target's groups equal to a snapshot of the source's.
+//! Makes the target's offsets and queues equal to a snapshot of the source's.
 
-use super::content::GroupState;
+use super::cluster::Cluster;
 use super::plan::Link;
+use crate::exit::Failure;
+use crate::snapshot::{Entry, GroupState};
 use pubsub_core::backup::Progress;
 use pubsub_core::ids::{GroupId, Offset, Reader, TopicName};
 use pubsub_core::mirror::wire::{Part, StateChange, StateEdit};
 use pubsub_core::wire::work::WorkSettings;
 use std::collections::BTreeMap;
-use std::mem::take;
+use tokio::time::Instant;
 
 /// The log end of each partition in a snapshot, by topic name and partition.
 pub(super) type Ends = BTreeMap<(String, u32), Offset>;
@@ -15,181 +17,196 @@ pub(super) type Ends = BTreeMap<(String, u32), Offset>;
 /// What is replaced as a whole: a reader's progress in one partition, or the redriven dead letters
 /// of one queue in all partitions.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Unit {
+enum Unit<'a> {
     Partition(u32),
-    DeadLetters(TopicName),
+    DeadLetters(&'a TopicName),
 }
 
-type Units = BTreeMap<(String, Reader, Unit), Vec<Progress>>;
+type Units<'a> = BTreeMap<(&'a str, Reader, Unit<'a>), Vec<&'a Entry>>;
 
-/// How a snapshot is applied.
+/// A change whose jobs stay packed until it is sent.
 #[derive(Clone, Copy)]
-pub(super) struct Terms {
-    /// The time since the source's state was read, by which its jobs are closer to their retries.
-    pub(super) age_ms: u64,
+struct Edit<'a> {
+    link: &'a Link,
+    entry: &'a Entry,
+    removes: bool,
+}
+
+/// Applies one snapshot.
+pub(super) struct Groups<'a> {
+    pub(super) target: &'a Cluster,
+    pub(super) links: &'a [Link],
+    pub(super) ends: &'a Ends,
+    /// When the source's state was read. Its jobs have come closer to their retries since.
+    pub(super) read: Instant,
     /// A queue is not copied again if only its delays differ, by no more than this. They are
     /// relative to the time of an export, so they are never equal.
     pub(super) tolerance_ms: u64,
-    /// See [`super::plan::Plan::stages`].
+    /// Whether the target can collect the parts of a queue before it applies them.
     pub(super) stages: bool,
 }
 
-/// Returns the changes in rounds, which must be applied in order. Takes the progress out of both
-/// states, because it can be too large to copy.
-pub(super) fn changes(
-    links: &[Link],
-    ends: &Ends,
-    (wanted, current): (&mut GroupState, &mut GroupState),
-    terms: Terms,
-) -> Vec<Vec<StateChange>> {
-    // Progress never passes the records that the snapshot waited for.
-    let within_ends = take(&mut wanted.progress)
-        .into_iter()
-        .filter_map(|mut progress| {
-            for retry in &mut progress.retries {
-                retry.wait_ms = retry.wait_ms.saturating_sub(terms.age_ms);
-            }
-            let end = ends.get(&(progress.topic.clone(), progress.partition))?;
-            Some(progress.before(*end))
-        });
-    let current_units = units(take(&mut current.progress).into_iter());
-    let by_reader = progress_changes(links, units(within_ends), current_units, terms);
+impl<'a> Groups<'a> {
+    pub(super) async fn copy(
+        &self,
+        wanted: &'a GroupState,
+        current: &'a GroupState,
+    ) -> Result<(), Failure> {
+        let mut by_reader = self.edits(wanted, current);
+        let is_large = |edits: &[Edit<'_>]| {
+            self.stages
+                && edits
+                    .iter()
+                    .any(|it| !it.removes && it.entry.needs_others())
+        };
+        let large = Vec::from_iter(by_reader.extract_if(.., |_, edits| is_large(edits)));
 
-    let mut rounds = vec![
-        Vec::new(),
-        queue_changes(links, wanted, current),
-        Vec::new(),
-    ];
-    for (reader, changes) in by_reader {
-        if terms.stages && changes.iter().any(needs_others) {
-            rounds.extend(transfer(reader, changes));
-            continue;
+        // The changes of one request are applied in no particular order.
+        let small = |is_in_round: fn(&Edit<'_>) -> bool| {
+            let edits = by_reader.values().flatten().copied().filter(is_in_round);
+            edits.map(|it| it.link.change(self.unpack(it)))
+        };
+        self.target.apply(small(|it| it.removes)).await?;
+        let firsts = small(|it| !it.removes && it.entry.head.part == 0);
+        let settings = self.queue_changes(wanted, current).into_iter();
+        self.target.apply(settings.chain(firsts)).await?;
+        let others = small(|it| !it.removes && it.entry.head.part > 0);
+        self.target.apply(others).await?;
+
+        for (reader, edits) in large {
+            self.transfer(reader, &edits).await?;
         }
-        for change in changes {
-            let round = match &change.edit {
-                StateEdit::RemoveProgress(_) => 0,
-                StateEdit::SetProgress(it) if it.part > 0 => 2,
-                _ => 1,
-            };
-            rounds[round].push(change);
+        Ok(())
+    }
+
+    /// Makes a reader's edits take effect together.
+    async fn transfer(&self, reader: Reader, edits: &[Edit<'_>]) -> Result<(), Failure> {
+        let transfer = rand::random();
+        for (index, edit) in (0..).zip(edits) {
+            let staged = StateEdit::Stage(Part { transfer, index }, Box::new(self.unpack(*edit)));
+            self.target.apply([edit.link.change(staged)]).await?;
         }
-    }
-    rounds
-}
-
-/// Returns whether a change is one of several that replace a unit.
-fn needs_others(change: &StateChange) -> bool {
-    match &change.edit {
-        StateEdit::SetProgress(it) => it.part > 0 || it.redriven.is_some(),
-        _ => false,
-    }
-}
-
-/// Returns the two rounds that make a reader's changes take effect together.
-fn transfer(reader: Reader, changes: Vec<StateChange>) -> [Vec<StateChange>; 2] {
-    let transfer = rand::random();
-    let commit = StateChange {
-        topic: changes[0].topic.clone(),
-        generation: changes[0].generation,
-        edit: StateEdit::Commit {
+        let commit = StateEdit::Commit {
             reader,
             transfer,
-            count: u32::try_from(changes.len()).unwrap_or(u32::MAX),
-        },
-    };
-    let staged = (0..).zip(changes).map(|(index, change)| StateChange {
-        edit: StateEdit::Stage(Part { transfer, index }, Box::new(change.edit)),
-        ..change
-    });
-    [staged.collect(), vec![commit]]
+            count: u32::try_from(edits.len()).unwrap_or(u32::MAX),
+        };
+        self.target.apply([edits[0].link.change(commit)]).await
+    }
+
+    fn unpack(&self, edit: Edit<'_>) -> StateEdit {
+        if edit.removes {
+            StateEdit::RemoveProgress(Box::new(edit.entry.head.clone()))
+        } else {
+            StateEdit::SetProgress(Box::new(self.wanted(edit.entry)))
+        }
+    }
+
+    fn end_of(&self, Entry { head, .. }: &Entry) -> Option<Offset> {
+        self.ends
+            .get(&(head.topic.clone(), head.partition))
+            .copied()
+    }
+
+    /// Returns what the target should have now for an entry of the source. Progress never passes the
+    /// records that the snapshot waited for.
+    fn wanted(&self, entry: &Entry) -> Progress {
+        let age_ms = u64::try_from(self.read.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let mut progress = entry.unpack();
+        for retry in &mut progress.retries {
+            retry.wait_ms = retry.wait_ms.saturating_sub(age_ms);
+        }
+        progress.before(self.end_of(entry).unwrap_or_default())
+    }
+
+    /// Returns each reader's removals, followed by its other edits.
+    fn edits(
+        &self,
+        wanted: &'a GroupState,
+        current: &'a GroupState,
+    ) -> BTreeMap<Reader, Vec<Edit<'a>>> {
+        let mut current = units(current.progress.iter());
+        let with_ends = wanted.progress.iter();
+        let mut wanted = units(with_ends.filter(|it| self.end_of(it).is_some()));
+        wanted.retain(|key, theirs| {
+            let is_current = current.get(key).is_some_and(|ours| {
+                let mut pairs = ours.iter().zip(&*theirs);
+                ours.len() == theirs.len() && pairs.all(|(own, their)| self.is_like(own, their))
+            });
+            // Redriven dead letters can only be added to, so those that differ are removed first.
+            if is_current || matches!(key.2, Unit::Partition(_)) {
+                current.remove(key);
+            }
+            !is_current
+        });
+
+        let removed = current.into_values().map(|entries| (entries[0], true));
+        let set = wanted.into_values().flatten().map(|entry| (entry, false));
+        let mut by_reader = BTreeMap::<_, Vec<_>>::new();
+        for (entry, removes) in removed.chain(set) {
+            if let Some(link) = self.link(&entry.head.topic) {
+                let edits = by_reader.entry(entry.head.reader()).or_default();
+                edits.push(Edit {
+                    link,
+                    entry,
+                    removes,
+                });
+            }
+        }
+        by_reader
+    }
+
+    fn is_like(&self, own: &Entry, their: &Entry) -> bool {
+        let (mut own, wanted) = (own.unpack(), self.wanted(their));
+        for (own, wanted) in own.retries.iter_mut().zip(&wanted.retries) {
+            if own.wait_ms.abs_diff(wanted.wait_ms) <= self.tolerance_ms {
+                own.wait_ms = wanted.wait_ms;
+            }
+        }
+        own == wanted
+    }
+
+    fn queue_changes(&self, wanted: &GroupState, current: &GroupState) -> Vec<StateChange> {
+        let mut left: BTreeMap<(&GroupId, &str), &WorkSettings> = current
+            .queues
+            .iter()
+            .map(|(group, settings)| ((group, settings.topic.as_str()), settings))
+            .collect();
+
+        let mut changes = Vec::new();
+        for (group, settings) in &wanted.queues {
+            let topic = settings.topic.as_str();
+            if left.remove(&(group, topic)) != Some(settings) {
+                let edit = StateEdit::SetQueue(group.clone(), Some(Box::new(settings.clone())));
+                changes.extend(self.link(topic).map(|link| link.change(edit)));
+            }
+        }
+        for (group, topic) in left.into_keys() {
+            let edit = StateEdit::SetQueue(group.clone(), None);
+            changes.extend(self.link(topic).map(|link| link.change(edit)));
+        }
+        changes
+    }
+
+    fn link(&self, topic: &str) -> Option<&'a Link> {
+        Some(&self.links[Link::index_of(self.links, topic)?])
+    }
 }
 
-fn units(all: impl Iterator<Item = Progress>) -> Units {
+fn units<'a>(all: impl Iterator<Item = &'a Entry>) -> Units<'a> {
     let mut units = Units::new();
-    for progress in all {
-        let unit = match &progress.redriven {
-            Some(redriven) => Unit::DeadLetters(redriven.topic.clone()),
-            None => Unit::Partition(progress.partition),
+    for entry in all {
+        let head = &entry.head;
+        let unit = match &head.redriven {
+            Some(redriven) => Unit::DeadLetters(&redriven.topic),
+            None => Unit::Partition(head.partition),
         };
-        let key = (progress.topic.clone(), progress.reader(), unit);
-        units.entry(key).or_default().push(progress);
+        let key = (head.topic.as_str(), head.reader(), unit);
+        units.entry(key).or_default().push(entry);
     }
 
     for entries in units.values_mut() {
-        entries.sort_by_key(|progress| (progress.partition, progress.part));
+        entries.sort_by_key(|it| (it.head.partition, it.head.part));
     }
     units
-}
-
-/// Returns each reader's removals, followed by its other changes.
-fn progress_changes(
-    links: &[Link],
-    mut wanted: Units,
-    mut current: Units,
-    terms: Terms,
-) -> BTreeMap<Reader, Vec<StateChange>> {
-    wanted.retain(|key, entries| {
-        let found = current.get_mut(key);
-        let is_current = found.is_some_and(|found| is_like(found, entries, terms.tolerance_ms));
-        // Redriven dead letters can only be added to, so those that differ are removed first.
-        if is_current || matches!(key.2, Unit::Partition(_)) {
-            current.remove(key);
-        }
-        !is_current
-    });
-
-    let mut by_reader = BTreeMap::<Reader, Vec<StateChange>>::new();
-    for ((topic, reader, _), entries) in current {
-        let first = entries.into_iter().take(1).map(Box::new);
-        let edits = first.map(StateEdit::RemoveProgress);
-        let changes = edits.filter_map(|edit| change(links, &topic, edit));
-        by_reader.entry(reader).or_default().extend(changes);
-    }
-    for ((topic, reader, _), entries) in wanted {
-        let edits = entries
-            .into_iter()
-            .map(Box::new)
-            .map(StateEdit::SetProgress);
-        let changes = edits.filter_map(|edit| change(links, &topic, edit));
-        by_reader.entry(reader).or_default().extend(changes);
-    }
-    by_reader
-}
-
-/// Compares two units, after giving `current` those delays of `wanted` that are close to its own.
-fn is_like(current: &mut [Progress], wanted: &[Progress], tolerance_ms: u64) -> bool {
-    let ours = current.iter_mut().flat_map(|it| &mut it.retries);
-    for (ours, theirs) in ours.zip(wanted.iter().flat_map(|it| &it.retries)) {
-        if ours.wait_ms.abs_diff(theirs.wait_ms) <= tolerance_ms {
-            ours.wait_ms = theirs.wait_ms;
-        }
-    }
-    *current == *wanted
-}
-
-fn queue_changes(links: &[Link], wanted: &GroupState, current: &GroupState) -> Vec<StateChange> {
-    let mut left: BTreeMap<(&GroupId, &str), &WorkSettings> = current
-        .queues
-        .iter()
-        .map(|(group, settings)| ((group, settings.topic.as_str()), settings))
-        .collect();
-
-    let mut changes = Vec::new();
-    for (group, settings) in &wanted.queues {
-        let topic = settings.topic.as_str();
-        if left.remove(&(group, topic)) != Some(settings) {
-            let edit = StateEdit::SetQueue(group.clone(), Some(Box::new(settings.clone())));
-            changes.extend(change(links, topic, edit));
-        }
-    }
-    for (group, topic) in left.into_keys() {
-        let edit = StateEdit::SetQueue(group.clone(), None);
-        changes.extend(change(links, topic, edit));
-    }
-    changes
-}
-
-/// Returns `None` if the topic is not one of the links.
-fn change(links: &[Link], topic: &str, edit: StateEdit) -> Option<StateChange> {
-    Some(links[Link::index_of(links, topic)?].change(edit))
 }

@@ -19,9 +19,10 @@ mod topics;
 
 pub(super) use options::{KafkaArgs, is_kafka};
 
-use super::content::{End, GroupState, Page, SourceTopics};
+use super::content::{End, Page, SourceTopics};
 use super::secret::Secret;
 use crate::exit::Failure;
+use crate::snapshot::GroupState;
 use client::Client;
 use groups::Groups;
 use pubsub_core::ids::{Reader, TopicName};
@@ -96,7 +97,11 @@ impl Kafka {
     pub(super) async fn groups(&self) -> Result<GroupState, Failure> {
         let groups = self.groups.read(&self.client, false).await?;
         Ok(GroupState {
-            progress: groups.iter().flat_map(groups::Group::progress).collect(),
+            progress: groups
+                .iter()
+                .flat_map(groups::Group::progress)
+                .map(Into::into)
+                .collect(),
             ..GroupState::default()
         })
     }

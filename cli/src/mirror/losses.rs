@@ -138,6 +138,7 @@ pub(super) async fn warn_of_groups(target: &Cluster, mirrors: &[&ListedTopic]) {
         let ahead: BTreeSet<_> = groups
             .progress
             .iter()
+            .map(|it| &it.head)
             .filter(|it| age_of(&it.topic) < age_of(name))
             .filter_map(|it| it.group_id.as_ref())
             .collect();

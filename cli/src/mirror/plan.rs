@@ -119,8 +119,8 @@ pub(super) struct Plan {
     pub(super) left_out: Vec<TopicName>,
     /// Whether the target can store the hashes of redriven failures.
     pub(super) copies_failures: bool,
-    /// Whether the target can collect the parts of a queue, and apply them together.
-    pub(super) stages: bool,
+    /// Whether the target can apply the parts of a queue together, and take idempotency keys.
+    pub(super) has_level_11: bool,
     /// Whether a topic was to be reserved, so that the next plan can check it.
     has_reserved: bool,
 }
@@ -132,7 +132,7 @@ impl Plan {
             && self.permanent_reasons().eq(other.permanent_reasons())
             && self.writable_in_both == other.writable_in_both
             && self.copies_failures == other.copies_failures
-            && self.stages == other.stages
+            && self.has_level_11 == other.has_level_11
     }
 
     fn permanent_reasons(&self) -> impl Iterator<Item = &String> {
@@ -223,14 +223,14 @@ impl Planner {
             ));
         }
 
-        let has_auto_format = targets.feature_level >= Feature::Release0_6.level();
+        let has_level_11 = targets.feature_level >= Feature::Release0_6.level();
         if !matches!(source, Source::Pubsub(_)) {
-            choose_formats(&mut sources.topics, &targets, has_auto_format);
+            choose_formats(&mut sources.topics, &targets, has_level_11);
         }
 
         let mut plan = Plan {
             copies_failures: targets.feature_level >= Feature::RedrivenFailures.level(),
-            stages: targets.feature_level >= Feature::Release0_6.level(),
+            has_level_11,
             ..Plan::default()
         };
         let mut unmatched = self.survey(&sources.cluster_id, &targets);
@@ -266,9 +266,7 @@ impl Planner {
                 _ if own.is_some_and(|own| was_left_writable(topic, own, &targets)) => {
                     Step::Stop(permanent(LEFT_WRITABLE, None))
                 }
-                _ if topic.settings.config.value_format == ValueFormat::Auto
-                    && !has_auto_format =>
-                {
+                _ if topic.settings.config.value_format == ValueFormat::Auto && !has_level_11 => {
                     Step::Stop(transient(NEEDS_LEVEL_11.to_owned()))
                 }
                 Step::Claim | Step::ClaimIfUnused if has_switched && is_ordinary(own) => {
@@ -593,7 +591,8 @@ fn update(
     let own = &own?.settings;
     let is_current = own.partitions == topic.settings.partitions
         && own.config == mirrored_config(&topic.settings.config, &own.config)
-        && own.tombstones_expired_ms >= topic.settings.expired_ms_at(feature_level);
+        && own.tombstones_expired_ms >= topic.settings.expired_ms_at(feature_level)
+        && [None, own.key_space].contains(&topic.settings.key_space_at(feature_level));
 
     (!is_current).then(|| Action::Update {
         generation,

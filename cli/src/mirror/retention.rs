@@ -2,11 +2,11 @@
 
 use super::cluster::Cluster;
 use super::compare::advanced;
-use super::content::GroupState;
 use super::plan::{FRESH_COPY, Link, positions_of};
 use super::source::Source;
 use crate::exit::Failure;
 use crate::signals::say;
+use crate::snapshot::GroupState;
 use futures::{StreamExt, TryStreamExt};
 use pubsub_core::control::image::StoredConfig;
 use pubsub_core::ids::{Offset, TopicName};
@@ -89,7 +89,8 @@ async fn keep_unread_of(
     groups: &GroupState,
 ) -> Result<(), Failure> {
     let name = topic.name.as_str();
-    let progress = groups.progress.iter().filter(|it| it.topic == name);
+    let heads = groups.progress.iter().map(|it| &it.head);
+    let progress = heads.filter(|it| it.topic == name);
     let queues = groups.queues.iter().filter(|(_, it)| it.topic == name);
     let firsts = unread::first_offsets(
         topic.settings.partitions,

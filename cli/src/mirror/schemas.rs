@@ -6,7 +6,7 @@
 
 use super::copier::Slot;
 use super::source::Source;
-use crate::backup::holds_schemas;
+use crate::snapshot::holds_schemas;
 use pubsub_core::mirror::wire::ItemResult;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -1,6 +1,6 @@
 //! Which topics a command covers.
 
-use super::content::GroupState;
+use crate::snapshot::GroupState;
 use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::selector::Selector;
 use std::collections::BTreeSet;

@@ -4,10 +4,11 @@
 //! long, because the worker repeats whatever fails.
 
 use super::cluster::Cluster;
-use super::content::{End, GroupState, Page, SourceTopics};
+use super::content::{End, Page, SourceTopics};
 use super::kafka::{Kafka, KafkaArgs, is_kafka};
 use super::secret::Secret;
 use crate::exit::Failure;
+use crate::snapshot::{DelayedCursor, GroupState};
 use clap::Args;
 use pubsub_client::credentials::Credentials;
 use pubsub_core::backup::DelayedPage;
@@ -147,7 +148,7 @@ impl Source {
     }
 
     /// Returns a page of the log of delayed records. A source without them returns the default.
-    pub(super) async fn delayed(&self, cursor: u64) -> Result<DelayedPage, Failure> {
+    pub(super) async fn delayed(&self, cursor: DelayedCursor) -> Result<DelayedPage, Failure> {
         match self {
             Self::Pubsub(cluster) => cluster.delayed(cursor).await,
             Self::Kafka(_) => Ok(DelayedPage::default()),

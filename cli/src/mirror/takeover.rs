@@ -1,8 +1,8 @@
 //! Finds what would be lost if an ordinary topic of the target, without records, became a mirror.
 
 use super::cluster::Cluster;
-use super::content::GroupState;
 use crate::exit::Failure;
+use crate::snapshot::GroupState;
 use pubsub_core::ids::{TopicId, TopicName};
 use pubsub_core::mirror::wire::{ListedTopic, Listing};
 use std::collections::BTreeMap;
@@ -106,7 +106,8 @@ fn in_groups(groups: &GroupState, topic: &str) -> Option<String> {
         return Some(format!("a queue of group {group}"));
     }
 
-    let progress = groups.progress.iter().find(|it| it.topic == topic)?;
+    let mut heads = groups.progress.iter().map(|it| &it.head);
+    let progress = heads.find(|it| it.topic == topic)?;
     Some(match (&progress.group_id, &progress.consumer_id) {
         (Some(group), _) => format!("offsets of group {group}"),
         (None, Some(consumer)) => format!("offsets of consumer {consumer}"),
@@ -135,6 +136,7 @@ mod tests {
                 grown: false,
                 config: StoredConfig::with_copies(1, 1),
                 tombstones_expired_ms: None,
+                key_space: None,
             },
             mirror: Status::default(),
             copied_ends: Vec::new(),

@@ -7,15 +7,16 @@
 
 use super::access::{self, AccessCopy};
 use super::cluster::Cluster;
-use super::content::{End, GroupState, each};
+use super::content::{End, each};
 use super::copier::{Copier, Slot};
 use super::delayed::{Delayed, Witness};
-use super::groups::{self, Ends, Terms};
+use super::groups::{Ends, Groups};
 use super::plan::{CLAIMED, LOST_DELAYED, Link, Plan, Planner};
 use super::selectors::Selectors;
 use super::source::Source;
 use crate::exit::Failure;
 use crate::signals::say;
+use crate::snapshot::GroupState;
 use pubsub_core::amount;
 use pubsub_core::ids::{Offset, Reader, TopicName};
 use pubsub_core::mirror::wire::{Action, ITEMS_MAX, ItemResult, ModeChange, Report};
@@ -275,10 +276,10 @@ impl<'a> Worker<'a> {
             });
         }
 
-        let Some(mut snapshot) = reached_snapshot(session, until).await else {
+        let Some(snapshot) = reached_snapshot(session, until).await else {
             return Ok(Round::Continue);
         };
-        self.apply(session, &mut snapshot).await?;
+        self.apply(session, &snapshot).await?;
         session.applied = Some(snapshot.taken);
 
         // Once clients have moved, the target's grants may be the newer ones.
@@ -293,7 +294,9 @@ impl<'a> Worker<'a> {
         self.planner.selection.add_dead_letter_topics(&groups);
         // A target below their feature level would refuse the whole snapshot.
         if !session.plan.copies_failures {
-            groups.progress.retain(|it| !it.has_redriven_failures());
+            groups
+                .progress
+                .retain(|it| !it.head.has_redriven_failures());
         }
 
         let mut delayed = std::mem::take(&mut session.delayed);
@@ -302,12 +305,7 @@ impl<'a> Worker<'a> {
             delayed = Delayed::default();
         }
         delayed
-            .add_missing(
-                self.source,
-                self.target,
-                &session.plan.links,
-                &mut self.witness,
-            )
+            .add_missing(self.source, self.target, session.plan, &mut self.witness)
             .await?;
         session.delayed = delayed;
         Ok(groups)
@@ -371,11 +369,7 @@ impl<'a> Worker<'a> {
         ends
     }
 
-    async fn apply(
-        &self,
-        session: &mut PlanRun<'_>,
-        snapshot: &mut Snapshot,
-    ) -> Result<(), Failure> {
+    async fn apply(&self, session: &mut PlanRun<'_>, snapshot: &Snapshot) -> Result<(), Failure> {
         let plan = session.plan;
         let ends = ends_by_name(&session.copier.slots, snapshot.ends.iter().copied());
         let held = held_topics(&session.copier.slots, snapshot);
@@ -393,18 +387,18 @@ impl<'a> Worker<'a> {
             return Err(Failure::local(reason).about(&format!("topic {topic}")));
         }
 
-        let terms = Terms {
-            age_ms: u64::try_from(snapshot.read.elapsed().as_millis()).unwrap_or(u64::MAX),
+        let groups = Groups {
+            target: self.target,
+            links: &links,
+            ends: &ends,
+            read: snapshot.read,
             tolerance_ms: match session.goal {
                 Goal::Forever | Goal::Snapshot => DELAY_TOLERANCE_MS,
                 Goal::FinalSnapshot => 0,
             },
-            stages: plan.stages,
+            stages: plan.has_level_11,
         };
-        let states = (&mut snapshot.groups, &mut current);
-        for changes in groups::changes(&links, &ends, states, terms) {
-            self.target.apply(changes).await?;
-        }
+        groups.copy(&snapshot.groups, &current).await?;
         // Kafka has no selectors, so those in the target were prepared for the migration.
         if !self.source.is_kafka() {
             let selectors = Selectors {

@@ -1,7 +1,6 @@
 //! Restores one partition by importing its records from the backup file. The records keep their
 //! original offsets and timestamps.
 
-use super::fill::Content;
 use crate::backup::{Origin, SavedLog};
 use crate::exit::Failure;
 use crate::signals::say;
@@ -10,7 +9,7 @@ use pubsub_client::backup::{Backup, ExportPage};
 use pubsub_client::transport::CallError;
 use pubsub_core::backup::IMPORT_BATCHES_MAX;
 use pubsub_core::ids::Offset;
-use pubsub_core::record::{Batch, BatchBuilder};
+use pubsub_core::record::{Batch, BatchBuilder, Record};
 use pubsub_core::wire::error::ProblemCode;
 use std::ops::Range;
 use std::time::Duration;
@@ -249,7 +248,7 @@ impl Import<'_> {
                 from = next;
                 bytes = 0;
             }
-            bytes += batch.bytes().len();
+            bytes += batch.link_length();
             next = batch.end_offset();
             batches.push(batch);
             if bytes >= REQUEST_BYTES || batches.len() == IMPORT_BATCHES_MAX {
@@ -312,6 +311,17 @@ impl Import<'_> {
             .max(self.shown);
         self.bar
             .inc(done - std::mem::replace(&mut self.shown, done));
+    }
+}
+
+/// The key, headers and value of a record, without its offset.
+#[derive(Debug, PartialEq, Eq)]
+struct Content(Option<Vec<u8>>, Vec<u8>, Vec<u8>);
+
+impl Content {
+    fn of(record: &Record<'_>) -> Self {
+        let key = record.key.map(<[u8]>::to_vec);
+        Self(key, record.headers.to_vec(), record.value.to_vec())
     }
 }
 

@@ -20,14 +20,13 @@ pub(super) async fn create(
     client: &Client,
     topic: &SavedTopic,
     rf: Option<u32>,
-    can_import: bool,
     holds_dead_letters: bool,
 ) -> Result<bool, Failure> {
     let admin = client.admin();
     match admin.topic(&topic.name).await {
         Ok(found) => {
-            complete(client, topic, &found, can_import, holds_dead_letters).await?;
-            if can_import && rf.is_none() {
+            complete(client, topic, &found, holds_dead_letters).await?;
+            if rf.is_none() {
                 replicate_as_saved(client, topic, &found.config).await?;
             }
             declare_growth(&admin, topic).await?;
@@ -46,7 +45,7 @@ pub(super) async fn create(
     match admin.ensure_topic(&request, &Guard::default()).await {
         Ok(_) => {
             // The defaults depend on the cluster's release, and older brokers reject these settings.
-            let change = layout(&topic.config, &admin.topic(&topic.name).await?.config);
+            let change = layout(topic, &admin.topic(&topic.name).await?.config);
             if change != TopicPatch::default() {
                 admin
                     .patch_topic(&topic.name, &change, &Guard::default())
@@ -82,7 +81,6 @@ async fn complete(
     client: &Client,
     saved: &SavedTopic,
     found: &TopicDescription,
-    can_import: bool,
     holds_dead_letters: bool,
 ) -> Result<(), Failure> {
     let has = u32::try_from(found.partitions.len()).unwrap_or(u32::MAX);
@@ -105,31 +103,19 @@ async fn complete(
     if (has < wants && !grows) || (has > wants && !holds_dead_letters) {
         return Err(mismatch());
     }
-    let change = undeclared(&saved.config, &found.config).with_partitions(grows.then_some(wants));
+    let change = undeclared(saved, &found.config).with_partitions(grows.then_some(wants));
     if change == TopicPatch::default() {
         return Ok(());
     }
 
-    // A topic with records is either in use, or an earlier run has completed it. A caller that
-    // may not import may not change settings either.
-    if can_import && is_unused(client, &saved.name, has).await? {
+    // A topic with records is either in use, or an earlier run has completed it.
+    if is_unused(client, &saved.name, has).await? {
         let admin = client.admin();
         admin
             .patch_topic(&saved.name, &change, &Guard::default())
             .await?;
     } else if grows {
         return Err(mismatch());
-    } else if !can_import && has > 1 && change.partitioner.is_some() {
-        let wanted = saved.config.partitioner.name();
-        let text = format!(
-            "the topic already exists with the partitioner {}, but in the backup it has {wanted}",
-            found.config.partitioner.name()
-        );
-        let hint = format!(
-            "run `pubsub topic alter {} --partitioner {wanted}`",
-            saved.name
-        );
-        return Err(Failure::local(text).hint(hint));
     }
     Ok(())
 }
@@ -175,9 +161,9 @@ async fn patch_or_warn(
 
 /// Returns the saved settings that a `Topic` resource leaves alone unless it declares them, and that
 /// the existing topic does not set.
-fn undeclared(saved: &TopicConfig, found: &TopicConfig) -> TopicPatch {
+fn undeclared(saved: &SavedTopic, found: &TopicConfig) -> TopicPatch {
     let mut change = layout(saved, found);
-    for (name, value) in saved.kafka_entries() {
+    for (name, value) in saved.config.kafka_entries() {
         if without_field(name, value).is_ok() && !found.kafka_settings.contains_key(name) {
             change
                 .kafka_settings
@@ -187,12 +173,15 @@ fn undeclared(saved: &TopicConfig, found: &TopicConfig) -> TopicPatch {
     change
 }
 
-/// Returns the change that makes a topic place keys and show values as the saved one did. A format
-/// that the topic declares stays.
-fn layout(saved: &TopicConfig, found: &TopicConfig) -> TopicPatch {
+/// Returns the change that makes a topic place keys, recognize retries and show values as the saved
+/// one did. A format that the topic declares stays.
+fn layout(topic: &SavedTopic, found: &TopicConfig) -> TopicPatch {
+    let saved = &topic.config;
+    let mut change = TopicPatch::default();
+    change.key_space = topic.key_space;
     let has_other_format =
         found.value_format().is_undeclared() && found.value_format() != saved.value_format();
-    TopicPatch::default()
+    change
         .with_partitioner((found.partitioner != saved.partitioner).then_some(saved.partitioner))
         .with_value_format(has_other_format.then(|| saved.value_format()))
 }

@@ -218,7 +218,7 @@ impl Cutter {
     pub fn push(&mut self, batch: &Batch, records: u64) -> Option<(Vec<u8>, Extent)> {
         let boundary = self.boundaries.range(self.extent.start + 1..).next();
         let crosses = boundary.is_some_and(|offset| *offset <= batch.base_offset());
-        let full = self.content.len() + batch.bytes().len() > CHUNK_BYTES;
+        let full = self.content.len() + batch.link_length() > CHUNK_BYTES;
         let cut = if crosses || full { self.cut() } else { None };
         let added = Extent::of(batch, self.extent.records + records);
         self.extent = if self.content.is_empty() {
@@ -229,6 +229,7 @@ impl Cutter {
                 ..added
             }
         };
+        batch.put_receipts(&mut self.content);
         self.content.extend_from_slice(batch.bytes());
         cut
     }

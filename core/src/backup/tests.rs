@@ -125,7 +125,8 @@ fn a_page_of_delayed_records_removes_what_was_delivered_moved_or_trimmed() {
         .zip(log)
         .map(|(at, batch)| batch.placed(at, LeaderEpoch(1), 1_000))
         .collect();
-    let page = delayed_page(2, &log, 2..14, |_| Some("t".to_owned()));
+    let keys = keys::ExportedKeys::default();
+    let page = delayed_page(2, &log, 2..14, &keys, |_| Some("t".to_owned()));
     let added: Vec<_> = page
         .added
         .iter()
@@ -146,12 +147,18 @@ fn a_page_of_delayed_records_removes_what_was_delivered_moved_or_trimmed() {
         )]
     );
     assert_eq!(
-        delayed_page(2, &log, 2..13, |_| None).next,
+        delayed_page(2, &log, 2..13, &keys, |_| None).next,
         Some(cursor(3, 0))
     );
 
     let import = DelayedImport::new("b", 0, page.added);
-    let batch = delayed_import_batch(&import, TO, At::default(), 1_000).unwrap();
+    let into = |to| Destination {
+        to,
+        known_at: At::default(),
+        generation: None,
+        now_ms: 1_000,
+    };
+    let batch = delayed_import_batch(&import, into(TO)).unwrap();
     let delays: Vec<_> = batch.records().map(|record| Entry::of(&record)).collect();
     let restored = |(since, delay_ms)| {
         Entry::Wait(Wait {
@@ -166,7 +173,7 @@ fn a_page_of_delayed_records_removes_what_was_delivered_moved_or_trimmed() {
         ..TO
     };
     assert_ne!(
-        delayed_import_batch(&import, other, At::default(), 0)
+        delayed_import_batch(&import, into(other))
             .unwrap()
             .producer_id(),
         batch.producer_id()

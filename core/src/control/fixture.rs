@@ -105,6 +105,7 @@ pub(crate) fn add_topic(name: &str, min_isr: u32, replicas: &[u32]) -> Op {
         grown: false,
         created: None,
         tombstones_expired_ms: None,
+        key_space: None,
         has_redrives: false,
         mirroring: Default::default(),
     };

@@ -129,6 +129,8 @@ pub enum Op {
     SetTombstonesExpired { id: TopicId, ms: i64 },
     /// Sets a topic's `has_redrives`. Needs [`Feature::Release0_6`].
     NoteRedrives { id: TopicId },
+    /// Sets a topic's `key_space`. Needs [`Feature::Release0_6`].
+    SetKeySpace { id: TopicId, space: TopicId },
     /// Replaces a topic's mode and generation. Needs [`Feature::Mirroring`].
     SetMirroring { id: TopicId, mirroring: Mirroring },
     /// Appends partitions to a topic.
@@ -320,6 +322,10 @@ impl Image {
             }
             Op::NoteRedrives { id } => {
                 self.topics.change(*id, |topic| topic.has_redrives = true)?;
+            }
+            Op::SetKeySpace { id, space } => {
+                self.topics
+                    .change(*id, |topic| topic.key_space = Some(*space))?;
             }
             Op::SetMirroring { id, mirroring } => {
                 self.topics

@@ -216,6 +216,7 @@ fn create(
             entry.config = checked_config(image, &follow.settings, &entry.config)?;
             entry.grown = follow.settings.grown;
             entry.tombstones_expired_ms = follow.settings.expired_ms_at(image.feature_level);
+            entry.key_space = follow.settings.key_space_at(image.feature_level);
             entry.mirroring = new_mirror(follow, None, now_ms);
         }
     }
@@ -302,6 +303,7 @@ fn update(
     let mut count = TopicPatch::default().with_partitions(Some(settings.partitions));
     // A topic that was taken over may have had all partitions from the start.
     count.grown = settings.grown;
+    count.key_space = settings.key_space_at(image.feature_level);
     let extras = Extras::default();
     let mut ops = topics::alter(image, &entry.name, &count, &extras, None, false)?.ops;
 
@@ -525,6 +527,7 @@ mod tests {
                 grown: false,
                 config,
                 tombstones_expired_ms: None,
+                key_space: None,
             },
             replication_factor: None,
         }

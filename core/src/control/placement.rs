@@ -327,6 +327,7 @@ fn internal_topic(image: &Image, name: &str, partitions: u32, target: usize) -> 
         grown: false,
         created: None,
         tombstones_expired_ms: None,
+        key_space: None,
         has_redrives: false,
         mirroring: Default::default(),
     });

@@ -124,6 +124,7 @@ pub(super) fn create(
         mirroring: Default::default(),
         created: image.has(Feature::TopicAges).then_some(image.at.version),
         tombstones_expired_ms: None,
+        key_space: None,
         has_redrives: false,
     });
     check_metadata_size(image, name, 0, entry.bytes())?;
@@ -314,6 +315,10 @@ pub(super) fn alter(
         }
     }
 
+    let own_space = entry.key_space.unwrap_or(topic);
+    if let Some(space) = change.key_space.filter(|space| *space != own_space) {
+        ops.push(Op::SetKeySpace { id: topic, space });
+    }
     if change.grown && !entry.grown {
         ops.push(Op::AddPartitions {
             id: topic,

@@ -286,6 +286,7 @@ impl Groups {
     /// only the previous coordinator knew which members were alive.
     pub fn begin(&mut self, now: Mono) {
         self.swept = now;
+        self.transfers.logged = None;
         self.members.begin(now);
         self.share_groups.begin(now);
         self.pending.begin(now);
@@ -550,6 +551,7 @@ impl Groups {
 
         let offsets = self.positions.forget(|_, topic| new.contains(&topic));
         self.next.records.extend(offsets);
+        self.give_back_letters(&new);
         self.work.drop_topics(&new, &mut self.next);
         let ledgers = self
             .redrives

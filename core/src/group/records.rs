@@ -8,6 +8,7 @@
 //! - `deliveries`: the highest delivery number of any receipt.
 //! - `losses`: up to which version of the image positions have followed logs that lost their ends.
 //! - `barrier`: no content.
+//! - `whole`: the records up to its tombstone count only together. A barrier before that voids them.
 //! - `q/<group>/<topic id>/<partition>`: changes to a work queue.
 //! - `s/<group>/<topic id>`: the settings of a work queue.
 //! - `w/[<reader>,"<selector>"]`: a selector's first matches and default settings.
@@ -143,12 +144,15 @@ pub(super) enum Key {
     Losses,
     /// The key of an empty record that a new coordinator writes before it replays its log.
     Barrier,
+    /// The key of the two records around those of a transfer. Needs `Feature::Release0_6`.
+    Whole,
 }
 
 const EPOCHS: &str = "epochs";
 const DELIVERIES: &str = "deliveries";
 const LOSSES: &str = "losses";
 const BARRIER: &str = "barrier";
+const WHOLE: &str = "whole";
 
 impl Key {
     /// Parses a key. Returns `None` if this version of the broker does not know the key's format.
@@ -163,6 +167,7 @@ impl Key {
             DELIVERIES => return Some(Self::Deliveries),
             LOSSES => return Some(Self::Losses),
             BARRIER => return Some(Self::Barrier),
+            WHOLE => return Some(Self::Whole),
             _ => {}
         }
         let (kind, rest) = text.split_once('/')?;
@@ -384,6 +389,16 @@ pub(super) fn of_losses(versions: &impl Serialize) -> Record {
 /// is committed, all earlier records in the log are committed too.
 pub fn barrier() -> Record {
     (BARRIER.as_bytes().to_vec(), Some(b"{}".to_vec()))
+}
+
+/// Returns the record that precedes those which count only together.
+pub(super) fn begin_whole() -> Record {
+    (WHOLE.into(), Some(b"{}".to_vec()))
+}
+
+/// Returns the record that makes those since [`begin_whole`] count.
+pub(super) fn end_whole() -> Record {
+    (WHOLE.into(), None)
 }
 
 fn json(value: impl Serialize) -> Vec<u8> {

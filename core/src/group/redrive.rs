@@ -281,6 +281,35 @@ impl Ledger {
         (ledger.recent != self.recent).then_some(Change::Whole(ledger))
     }
 
+    /// Returns this ledger without the marks of some dead letters, if it has any of them.
+    pub(super) fn unmarked(&self, partition: u32, letters: &Marks) -> Option<Self> {
+        let before = self.marks_of(partition);
+        let mut spans = Vec::new();
+        for &(start, end, mut count) in before.spans() {
+            for (start, end) in letters.gaps(start..end) {
+                let share = count.min(end - start);
+                spans.push((start, end, share));
+                count -= share;
+            }
+        }
+        let mut after = Marks::default().with(&spans);
+        if after == before {
+            return None;
+        }
+        // It is better to repeat finished jobs than to lose unfinished ones.
+        if !self.has_space(&before, &after) {
+            after = before;
+            after.cut_at(letters.spans().first()?.0);
+        }
+
+        let mut ledger = self.clone();
+        ledger.marks.insert(partition, after);
+        ledger.marks.retain(|_, marks| !marks.is_empty());
+        // The hashes would make a redrive take these letters for duplicates.
+        ledger.recent.clear();
+        Some(ledger)
+    }
+
     pub(super) fn failures(&self) -> FailureHashes {
         self.recent.iter().copied().collect()
     }

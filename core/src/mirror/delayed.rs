@@ -1,10 +1,8 @@
 //! The delayed records of a mirror.
 
-use crate::backup::{DelayedBatch, ImportError, imported_batch};
-use crate::delay::records::{Schedule, Wait, bytes_max, push_wait};
-use crate::ids::{At, LeaderEpoch, TopicPartition};
+use crate::backup::{DelayedBatch, Destination, ImportError, delayed_to_log};
 use crate::limits::DELAY_DELIVERY_REQUESTS_MAX;
-use crate::record::{Batch, BatchBuilder};
+use crate::record::Batch;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use sha2::{Digest, Sha256};
@@ -36,59 +34,28 @@ pub fn fingerprint(entry: &DelayedBatch) -> Fingerprint {
     fingerprint
 }
 
-/// Converts the exported entries of one partition into batches for `__later`, which only the
-/// mirror's generation `generation` accepts. Each record keeps its due time.
+/// Converts the exported entries of one partition into batches for `__later`.
 ///
 /// # Errors
-/// Fails if an entry is invalid, or is for another partition.
+/// See [`delayed_to_log`].
 pub fn batches(
     entries: &[DelayedBatch],
-    to: TopicPartition,
-    (generation, known_at): (u64, At),
-    now_ms: i64,
+    destination: Destination,
 ) -> Result<Vec<Batch>, ImportError> {
-    let mut builders: Vec<BatchBuilder> = Vec::new();
-    for (index, entry) in entries.iter().enumerate() {
-        let records = records_of(entry, index, to.partition)?;
-        let schedule = Schedule::At {
-            due_ms: entry.due_ms,
-            now_ms,
-        };
-        let wait = Wait {
-            generation: Some(generation),
-            ..Wait::new(to, known_at, entry.keyed_among, entry.publish_id, schedule)
-        };
-
-        let has_space = |builder: &BatchBuilder| {
-            builder.len() + records.bytes().len() <= SHARED_BYTES_MAX
-                && (builder.count() as usize) < DELAY_DELIVERY_REQUESTS_MAX
-        };
-        let mut builder = builders
-            .pop_if(|builder| has_space(builder))
-            .unwrap_or_default();
-        push_wait(&mut builder, &wait, records.bytes());
-        builders.push(builder);
+    let mut batches = Vec::new();
+    let mut rest = entries;
+    while !rest.is_empty() {
+        let mut bytes = 0;
+        let fitting = rest
+            .iter()
+            .take(DELAY_DELIVERY_REQUESTS_MAX)
+            .take_while(|entry| {
+                bytes += entry.batch.len();
+                bytes <= SHARED_BYTES_MAX
+            });
+        let (some, later) = rest.split_at(fitting.count().max(1));
+        batches.push(delayed_to_log(some, destination, None)?);
+        rest = later;
     }
-
-    let built = builders
-        .into_iter()
-        .map(|builder| builder.build(0, LeaderEpoch(0), 0));
-    built
-        .collect::<Result<_, _>>()
-        .map_err(|error| ImportError::Batch { index: 0, error })
-}
-
-fn records_of(entry: &DelayedBatch, index: usize, partition: u32) -> Result<Batch, ImportError> {
-    let bytes = STANDARD
-        .decode(&entry.batch)
-        .map_err(|_| ImportError::Invalid("batch must be Base64"))?;
-    let records = imported_batch(bytes.into(), index)?;
-
-    let fits = records.is_plain() && records.bytes().len() <= bytes_max(&records, true);
-    if !fits || entry.partition != partition {
-        return Err(ImportError::Invalid(
-            "delayed batches must be uncompressed, within the size limit, and all for the same partition",
-        ));
-    }
-    Ok(records)
+    Ok(batches)
 }

@@ -38,9 +38,18 @@ pub struct TopicSettings {
     /// See [`crate::control::image::TopicEntry::tombstones_expired_ms`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tombstones_expired_ms: Option<i64>,
+    /// The id with which the topic hashes idempotency keys. Versions before 0.6.0 omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_space: Option<TopicId>,
 }
 
 impl TopicSettings {
+    /// Returns `key_space`, if a cluster with this feature level can store it.
+    pub fn key_space_at(&self, feature_level: u16) -> Option<TopicId> {
+        let can_store = feature_level >= Feature::Release0_6.level();
+        self.key_space.filter(|_| can_store)
+    }
+
     /// Returns `tombstones_expired_ms`, if a cluster with this feature level can store it.
     pub fn expired_ms_at(&self, feature_level: u16) -> Option<i64> {
         let can_store = feature_level >= Feature::EarlierExpiry.level();
@@ -57,6 +66,9 @@ pub struct Listing {
     /// Zero from brokers before 0.5.0.
     #[serde(default)]
     pub feature_level: u16,
+    /// Whether the broker encrypts what it stores. Brokers before 0.6.0 do not say.
+    #[serde(default)]
+    pub encrypts_at_rest: bool,
     /// Sorted by name.
     pub topics: Vec<ListedTopic>,
 }

@@ -284,34 +284,43 @@ impl Table {
 /// Returns the receipt that the leader must issue when it appends a publisher's batch, or `None` if
 /// the batch has no idempotency key.
 pub(super) fn claim_of(batch: &Batch) -> Option<&Receipt> {
-    batch.receipts().first()?.list.first()
+    batch.claim()?.list.first()
 }
 
 /// Returns the idempotency key receipts for `placed`. The leader built `placed` by merging the
 /// publishers' batches, `parts`, and assigning offsets.
 pub(super) fn issue<'a>(placed: &Batch, parts: impl Iterator<Item = &'a Batch>) -> Vec<Receipts> {
-    // Group the receipts into rows, one for each combination of topic and deduplication window.
-    let mut lists = BTreeMap::<(TopicId, u32), Vec<Receipt>>::new();
+    // Group the receipts into rows, one for each topic, deduplication window and time.
+    let mut lists = BTreeMap::<(TopicId, u32, i64), Vec<Receipt>>::new();
     let mut delta = 0;
     for part in parts {
-        if let Some(claimed) = part.receipts().first()
-            && let Some(receipt) = claim_of(part)
-        {
-            let list = lists.entry((claimed.topic, claimed.left_ms)).or_default();
-            list.push(Receipt { delta, ..*receipt });
+        for claimed in part.receipts() {
+            // An imported receipt keeps the time of the first publish.
+            let time = match claimed.timestamp_ms {
+                0 => placed.max_timestamp_ms(),
+                imported => imported,
+            };
+            let list = lists
+                .entry((claimed.topic, claimed.left_ms, time))
+                .or_default();
+            list.extend(claimed.list.iter().map(|receipt| Receipt {
+                delta: delta + receipt.delta,
+                ..*receipt
+            }));
         }
         delta += part.count();
     }
 
     let base_offset = placed.base_offset();
-    let timestamp_ms = placed.max_timestamp_ms();
-    let rows = lists.into_iter().map(|((topic, left_ms), list)| Receipts {
-        topic,
-        base_offset,
-        timestamp_ms,
-        left_ms,
-        list: list.into(),
-    });
+    let rows = lists
+        .into_iter()
+        .map(|((topic, left_ms, timestamp_ms), list)| Receipts {
+            topic,
+            base_offset,
+            timestamp_ms,
+            left_ms,
+            list: list.into(),
+        });
     rows.collect()
 }
 
@@ -328,6 +337,16 @@ impl Replicas {
         let mut known = self.receipts.of_key(now, key, 0..=u32::MAX);
         let (_, receipt) = known.find(|(row, _)| is_in_sync(row))?;
         Some(receipt.used)
+    }
+
+    /// Returns the unexpired receipts of the batches that start within `offsets`.
+    pub fn receipts_within(
+        &self,
+        now: Mono,
+        partition: TopicPartition,
+        offsets: Range<Offset>,
+    ) -> Vec<Receipts> {
+        self.receipts.unexpired(now, partition, offsets)
     }
 
     /// Returns the numbers of remembered and evicted idempotency keys.

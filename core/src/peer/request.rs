@@ -50,8 +50,9 @@ envelope! {
     /// again.
     Request {
         CountBytes, Delayed, Describe, DropCached, ExportDelayed, ExportMirror, ExportProgress,
-        ExportRecords, Fetch, FindKey, ImportMirror, ImportRecords, LacksTombstones, ListEpochs,
-        ListOffset, ListProducers, LookUp, Propose, Purge, ReadLast, ReadRecord, SearchTime, Settle;
+        ExportRecords, ExportTransactions, Fetch, FindKey, ImportMirror, ImportRecords,
+        LacksTombstones, ListEpochs, ListOffset, ListProducers, LookUp, Propose, Purge, ReadLast,
+        ReadRecord, SearchTime, Settle;
         GroupReports, ImageVersion, ListOpenTransactions, Load, ReplicaSizes, TenantUsage
     }
 }
@@ -176,6 +177,11 @@ pub struct ImportRecords {
 /// Reads the page of groups' and consumers' progress that starts at a pagination cursor.
 #[derive(Serialize, Deserialize)]
 pub struct ExportProgress(pub u64);
+
+/// Describes the transactional batches from an offset on, in a partition that the receiver leads.
+/// Needs `Feature::Release0_6`.
+#[derive(Serialize, Deserialize)]
+pub struct ExportTransactions(pub TopicPartition, pub Offset);
 
 /// Reads the page of pending delayed records that starts at a pagination cursor.
 #[derive(Serialize, Deserialize)]

@@ -82,6 +82,23 @@ fn the_pod_is_restricted_reports_prunes_and_gets_its_secrets() {
 }
 
 #[test]
+fn with_encryption_at_rest_backups_need_a_key_or_a_waiver() {
+    let encrypted = format!("{SCHEDULED},encryption.existingSecret=keys");
+    assert!(refused(&["--set", &encrypted]).contains("set backup.encryptionSecret"));
+    for (setting, is_waived) in [
+        ("encryptionSecret=key", false),
+        ("allowUnencrypted=true", true),
+    ] {
+        let objects = parse(&render(&[
+            "--set",
+            &format!("{encrypted},backup.{setting}"),
+        ]));
+        let arguments = pod(&objects)["containers"][0]["args"].to_string();
+        assert_eq!(arguments.contains("--allow-unencrypted"), is_waived);
+    }
+}
+
+#[test]
 fn workload_identity_no_pruning_and_a_closed_client_port_work() {
     let settings = "backup.keep=null,backup.serviceAccount.annotations.role=r,\
         networkPolicy.clientsFrom[0].podSelector.matchLabels.a=b";

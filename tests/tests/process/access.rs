@@ -523,6 +523,12 @@ fn of_backups() -> Vec<Operation> {
     let progress = Some(("manage+publish+read", ""));
     vec![
         (
+            "GET /topics/{topic}/export/transactions",
+            "GET /topics/kept/export/transactions",
+            None,
+            Some(("read", "")),
+        ),
+        (
             "GET /topics/{topic}/export",
             "GET /topics/kept/export",
             None,

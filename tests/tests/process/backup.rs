@@ -5,10 +5,12 @@ mod access;
 mod bucket;
 mod errors;
 mod exact;
+mod flags;
 mod owned;
 mod queues;
 mod retention;
 mod selectors;
+mod transactions;
 
 use anyhow::bail;
 use pubsub_tests::cluster::await_condition::eventually;
@@ -226,12 +228,6 @@ async fn save(dir: &Path) -> Source {
     );
     publishing.abort();
     assert_eq!(saved["topics"].as_array().map(Vec::len), Some(3), "{saved}");
-    let again = pubsub(&cluster, &["backup", target.to_str().unwrap()]).await;
-    assert_eq!(
-        again.status.code(),
-        Some(2),
-        "a finished backup is not written over"
-    );
     busy.settle().await;
     let (records, _) = busy.local(1, 0).await.unwrap();
     Source {

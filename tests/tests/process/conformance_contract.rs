@@ -1176,6 +1176,7 @@ impl World {
         let pair = &self.pair.name;
         let single = &self.single.name;
         let export = "GET /topics/{topic}/export";
+        let pieces = "GET /topics/{topic}/export/transactions";
         let import = "POST /topics/{topic}/import";
         let progress = "POST /topics/{topic}/import/progress";
         let delayed = "POST /topics/{topic}/import/delayed";
@@ -1202,6 +1203,8 @@ impl World {
             case("GET /export/delayed", "200", "", "", None),
             case(export, "200", single, "", None),
             case(export, "PARTITION_NOT_FOUND", topic, "?partition=9", None),
+            case(pieces, "200", single, "", None),
+            case(pieces, "PARTITION_NOT_FOUND", topic, "?partition=9", None),
             case(import, "200", pair, "", None),
             case(import, "200", pair, "?feature_level=9", None),
             case(import, "PARTITION_NOT_FOUND", topic, "?partition=9", None),
@@ -1215,7 +1218,9 @@ impl World {
         ];
         let busy = json!({"partition": 0, "committed": 0, "group_id": self.group});
         cases.push(case(progress, "GROUP_NOT_EMPTY", single, "", Some(busy)));
-        for operation in [export, import, progress, delayed] {
+        let last_part = "?transfer=1&index=1&count=2";
+        cases.push(case(progress, "CONFLICT", single, last_part, at(0, 0)));
+        for operation in [export, pieces, import, progress, delayed] {
             cases.push(case(operation, "TOPIC_NOT_FOUND", "none", "", None));
             cases.push(case(operation, "UNSUPPORTED", "__groups", "", None));
         }

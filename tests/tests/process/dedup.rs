@@ -476,6 +476,8 @@ async fn the_command_line_publishes_once_and_a_backup_keeps_the_window() {
     succeeds(&["backup", saved.to_str().unwrap(), "--topic", &name]).await;
     succeeds(&["topic", "delete", &name, "--yes"]).await;
     succeeds(&["restore", saved.to_str().unwrap()]).await;
+    let said = succeeds(&["publish", &name, "one", "two", "--idempotency-key", "a"]).await;
+    assert!(said.contains("duplicate"), "{said}");
     await_records(&Topic::named(&cluster, &name), 3, 2).await;
     assert!(
         succeeds(&["topic", "describe", &name])

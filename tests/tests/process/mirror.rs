@@ -4,6 +4,8 @@ mod access;
 mod backups;
 mod copying;
 mod export;
+mod flags;
+mod keys;
 mod large_queues;
 mod partial_faults;
 mod promotion;

@@ -434,6 +434,7 @@ async fn marks_outlive_the_queues_topic_and_are_restored_from_a_backup() {
     let topic = &queue.topic.name;
     queue.write_letters(&dead, 0..3, 3).await;
     assert_eq!(queue.redrive().await, (3, 0, 0));
+    assert_eq!(queue.drain(3).await.len(), 3);
     queue.write_letters(&dead, 3..6, 3).await;
     queue
         .call(&format!("DELETE /admin/topics/{topic}"), Value::Null)

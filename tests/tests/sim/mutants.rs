@@ -45,7 +45,7 @@ macro_rules! mutants {
             Weakening::RepairMixesLogs | Weakening::OldLogRead => (),
             // `pubsub-simulate sample` runs a saved plan without each of these.
             Weakening::SkippedKeysForgotten | Weakening::EarlierExpiryForgotten => (),
-            Weakening::LossesNotFollowed => (),
+            Weakening::LossesNotFollowed | Weakening::PartsAppliedAtOnce => (),
         };
     };
 }

@@ -37,6 +37,10 @@ pub struct TopicPatch {
     /// Treat the topic as one that has gained partitions, so that a key may be in several. It cannot be undone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub grown: bool,
+    /// For a restore: the id of the topic whose idempotency keys this one takes over. The topic forgets its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub key_space: Option<crate::ids::TopicId>,
     /// New number of replicas per partition. Added replicas catch up; surplus ones are dropped once enough others are in sync.
     #[serde(default, alias = "rf", skip_serializing_if = "Option::is_none")]
     pub replication_factor: Option<u32>,
@@ -133,6 +137,7 @@ impl TopicPatch {
         Self {
             partitions: None,
             grown: false,
+            key_space: None,
             replication_factor: Some(config.replication_factor),
             min_isr: Some(config.min_isr),
             retention_ms: config.retention_ms.map(Some),
@@ -312,6 +317,7 @@ impl TopicCreation {
         TopicPatch {
             partitions: self.partitions,
             grown: false,
+            key_space: None,
             replication_factor: self.replication_factor,
             min_isr: self.min_isr,
             retention_ms: self.retention_ms.map(Some),

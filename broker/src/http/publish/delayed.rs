@@ -4,7 +4,7 @@
 use super::Publish;
 use super::body::Body;
 use super::json::NewRecord;
-use crate::service::delayed::is_delayed_pending;
+use crate::service::delayed::pending_id;
 use crate::service::error::{ServiceError, ServiceResult, partly};
 use crate::service::publish::together;
 use crate::service::topics::Topic;
@@ -130,27 +130,31 @@ impl Publish<'_> {
         );
         delayed.duplicate = stored.duplicate;
         if let Some(earlier) = stored.earlier {
-            let warning = self.cancellation_warning(earlier).await;
-            delayed.warnings.extend(warning.map(str::to_owned));
+            match self.find_earlier(earlier).await {
+                // A restored or mirrored publish has the id that its first cluster gave it.
+                Ok(Some(id)) => delayed.id = Some(id.to_string()),
+                Ok(None) => {}
+                Err(warning) => delayed.warnings.push(warning.to_owned()),
+            }
         }
         Ok((StatusCode::ACCEPTED, axum::Json(delayed)).into_response())
     }
 
-    /// Returns a warning if a repeated request's records were cancelled. Brokers do not remember
-    /// cancellations, but only a cancellation removes a record before it is due.
-    async fn cancellation_warning(&self, earlier: EarlierBatch) -> Option<&'static str> {
+    /// Returns the id of a repeated request's records while they are pending, or a warning if they
+    /// were cancelled. Brokers do not remember cancellations, but only a cancellation removes a record
+    /// before it is due.
+    async fn find_earlier(&self, earlier: EarlierBatch) -> Result<Option<Uuid>, &'static str> {
         let is_due = || earlier.due_ms <= crate::clock::trusted_ms();
         if is_due() {
-            return None;
+            return Ok(None);
         }
 
-        let position = (earlier.due_ms, earlier.origin);
-        let check = is_delayed_pending(self.app, earlier.source, self.topic.id, position);
+        let check = pending_id(self.app, earlier.source, self.topic.id, earlier.origin);
         match tokio::time::timeout_at(self.deadline, check).await {
-            Ok(Ok(true)) => None,
             // The records may have been delivered during the check.
-            Ok(Ok(false)) => (!is_due()).then_some(CANCELLED_WARNING),
-            Ok(Err(_)) | Err(_) => Some(UNCHECKED_WARNING),
+            Ok(Ok(None)) if !is_due() => Err(CANCELLED_WARNING),
+            Ok(Ok(id)) => Ok(id),
+            Ok(Err(_)) | Err(_) => Err(UNCHECKED_WARNING),
         }
     }
 

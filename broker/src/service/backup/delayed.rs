@@ -1,15 +1,16 @@
 //! Export and import of delayed records that are not due yet.
 
 use super::{
-    COMMIT_WAIT, FORWARD_WAIT, import_topic, invalid, local_view, may_read, partition_of_cursor,
-    settled_view,
+    COMMIT_WAIT, FORWARD_WAIT, exports_keys, import_topic, invalid, is_trusted, local_view,
+    may_read, partition_of_cursor, settled_view,
 };
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, unavailable, unreadable};
+use crate::service::read::fetch::export::keys_of;
 use crate::service::router::Operation;
 use pubsub_core::backup;
-use pubsub_core::backup::{DelayedImport, DelayedPage, ImportError, split_cursor};
+use pubsub_core::backup::{DelayedImport, DelayedPage, Destination, ImportError, split_cursor};
 use pubsub_core::delay::partition_of;
 use pubsub_core::limits::{DELAY_TOPIC, LOAD_BYTES_MAX};
 use pubsub_core::peer::request::ExportDelayed;
@@ -23,6 +24,7 @@ pub(crate) async fn export(
     service: &Service,
     cx: &Context,
     cursor: u64,
+    with_keys: bool,
 ) -> ServiceResult<DelayedPage> {
     let partition = partition_of_cursor(service, DELAY_TOPIC, cursor).await?;
     service.quotas.admit_read(cx, &[], Instant::now()).await?;
@@ -35,7 +37,8 @@ pub(crate) async fn export(
         .retain(|delayed| may_read(&cx.principal, &delayed.topic));
     page.deliveries
         .retain(|delivery| may_read(&cx.principal, &delivery.topic));
-    for delayed in &page.added {
+    for delayed in &mut page.added {
+        delayed.receipt.take_if(|_| !exports_keys(cx, with_keys));
         service
             .quotas
             .charge(cx, &delayed.topic, Rate::Read, delayed.batch.len());
@@ -52,7 +55,10 @@ pub(crate) async fn import(
 ) -> ServiceResult<()> {
     let topic = import_topic(service, name, cx).await?;
 
-    let import = parse()?;
+    let mut import = parse()?;
+    if !is_trusted(cx) {
+        import.delayed.iter_mut().for_each(|it| it.receipt = None);
+    }
     let first = import.delayed.first().ok_or_else(|| {
         invalid(&ImportError::Invalid(
             "the delayed field is \
@@ -63,8 +69,14 @@ pub(crate) async fn import(
     let (delays, known_at) = service
         .delay_topic(Instant::now() + COMMIT_WAIT / 4)
         .await?;
-    let batch = backup::delayed_import_batch(&import, to, known_at, crate::clock::trusted_ms())
-        .map_err(|error| invalid(&error))?;
+    let destination = Destination {
+        to,
+        known_at,
+        generation: None,
+        now_ms: crate::clock::trusted_ms(),
+    };
+    let batch = backup::delayed_import_batch(&import, destination);
+    let batch = batch.map_err(|error| invalid(&error))?;
     service
         .quotas
         .admit_publish(cx, name, batch.bytes().len())?;
@@ -122,6 +134,7 @@ impl Operation for ExportDelayed {
             partition.partition,
             &batches,
             view.log_start..view.high_watermark,
+            &keys_of(service, partition, &batches).await?,
             name_of,
         ))
     }

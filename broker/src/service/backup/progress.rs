@@ -1,8 +1,8 @@
 //! Export and import of committed offsets and of the state of queues.
 
 use super::{
-    COMMIT_WAIT, FORWARD_WAIT, import_topic, invalid, local_view, may_read, partition_of_cursor,
-    settled_view,
+    COMMIT_WAIT, FORWARD_WAIT, import_topic, invalid, is_trusted, local_view, may_read,
+    partition_of_cursor, settled_view, small_parts,
 };
 use crate::service::Service;
 use crate::service::context::Context;
@@ -14,14 +14,16 @@ use crate::service::router::Operation;
 use pubsub_core::backup::{Progress, ProgressPage};
 use pubsub_core::feature::Feature;
 use pubsub_core::group::coordinator::Groups;
+use pubsub_core::group::mirrored::{MirrorEdit, RESTORE_GENERATION};
 use pubsub_core::group::redrive::TooManyRanges;
 use pubsub_core::group::requests;
-use pubsub_core::ids::{GroupId, LeaderEpoch, TopicPartition};
+use pubsub_core::ids::{GroupId, LeaderEpoch, Reader, TopicId, TopicPartition};
 use pubsub_core::limits::{GROUPS_TOPIC, LOAD_BYTES_MAX};
+use pubsub_core::mirror::wire::Part;
 use pubsub_core::peer::request::ExportProgress;
 use pubsub_core::record::{Batch, ValueKind};
 use pubsub_core::wire::error::ProblemCode;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -84,14 +86,16 @@ pub(crate) async fn export(
     };
 
     let mut page = service.ask_leader(at, ExportProgress(cursor)).await?;
-    page.progress.retain(|progress| {
-        may_read(&cx.principal, &progress.topic)
-            && cx.lists_progress(progress)
-            && progress
-                .group_id
-                .as_ref()
-                .is_none_or(|group| cx.principal.may_see_group(group.as_str()))
-    });
+    page.progress
+        .retain(|progress| may_read(&cx.principal, &progress.topic));
+    let is_hidden = |progress: &mut Progress| {
+        let group = progress.group_id.as_ref();
+        !cx.lists_progress(progress)
+            || group.is_some_and(|group| !cx.principal.may_see_group(group.as_str()))
+    };
+    let hidden = page.progress.extract_if(.., is_hidden);
+    let topics = BTreeSet::from_iter(hidden.map(|progress| progress.topic));
+    page.withheld = topics.into_iter().collect();
     Ok(page)
 }
 
@@ -133,8 +137,14 @@ async fn replayed(service: &Service, partition: TopicPartition) -> ServiceResult
     if !image.has(Feature::RedrivenFailures) {
         all.retain(|entry| !entry.has_redriven_failures());
     }
+    if image.has(Feature::Release0_6) {
+        small_parts::split(&mut all);
+    }
     Ok(all)
 }
+
+/// Makes an entry one of several that take effect together. The last one has their count.
+pub(crate) type Staging = (Part, Option<u32>);
 
 /// Imports one exported progress entry. This advances the entry's group or consumer to the exported
 /// position.
@@ -142,6 +152,7 @@ pub(crate) async fn import(
     service: &Service,
     cx: &Context,
     name: &str,
+    staging: Option<Staging>,
     parse: impl FnOnce() -> ServiceResult<Progress>,
 ) -> ServiceResult<()> {
     cx.may_import_progress(name)?;
@@ -183,9 +194,7 @@ pub(crate) async fn import(
     {
         cx.may_import_progress(letters.topic.as_str())?;
     }
-    if !holds::admit_import(service, topic.id, &progress).await? {
-        return Ok(());
-    }
+    let is_admitted = holds::admit_import(service, topic.id, &progress).await?;
     let resource = format!(
         "{} in {name}",
         progress
@@ -193,13 +202,71 @@ pub(crate) async fn import(
             .as_ref()
             .map_or("a consumer", GroupId::as_str)
     );
-    let request = requests::import(topic.id, progress);
-    let imported = service
-        .group(request, Instant::now() + COMMIT_WAIT)
-        .await
-        .and_then(|imported| imported.map_err(|TooManyRanges| too_many_ranges()));
+
+    // Parts wait in the coordinator's memory, which a tenant must not be able to fill.
+    let imported = match staging.filter(|_| is_trusted(cx)) {
+        Some((part, count)) => {
+            let place = (progress.reader(), topic.id, RESTORE_GENERATION);
+            let edit = is_admitted.then_some(MirrorEdit::Import(progress));
+            match (stage(service, place.clone(), part, edit).await, count) {
+                (Ok(()), Some(count)) => commit(service, place, part.transfer, count).await,
+                (staged, _) => staged,
+            }
+        }
+        None if is_admitted => service
+            .group(requests::import(topic.id, progress), deadline())
+            .await
+            .and_then(|imported| imported.map_err(|TooManyRanges| too_many_ranges())),
+        None => return Ok(()),
+    };
     cx.audit("group.import", &resource, imported.as_ref().err());
     imported
+}
+
+fn deadline() -> Instant {
+    Instant::now() + COMMIT_WAIT
+}
+
+/// Hands a reader's coordinator one part of a transfer.
+pub(in crate::service) async fn stage(
+    service: &Service,
+    (reader, topic, generation): (Reader, TopicId, u64),
+    part: Part,
+    edit: Option<MirrorEdit>,
+) -> ServiceResult<()> {
+    service
+        .require_level(Feature::Release0_6, "a transfer in parts")
+        .await?;
+    small_parts::receive().await;
+    let edit = MirrorEdit::Stage(part, edit.map(Box::new));
+    let request = requests::mirror(reader, topic, generation, edit);
+    service.group(request, deadline()).await
+}
+
+/// Makes the `count` parts of a transfer take effect.
+///
+/// # Errors
+/// 409 `CONFLICT` if the coordinator lacks some of them.
+pub(in crate::service) async fn commit(
+    service: &Service,
+    (reader, topic, generation): (Reader, TopicId, u64),
+    transfer: u64,
+    count: u32,
+) -> ServiceResult<()> {
+    service
+        .require_level(Feature::Release0_6, "a transfer in parts")
+        .await?;
+    let edit = MirrorEdit::Commit { transfer, count };
+    let request = requests::mirror(reader, topic, generation, edit);
+    let committed = service.group(request, deadline()).await;
+    committed.map_err(|error| match error.code() {
+        ProblemCode::GroupNotFound => {
+            let detail = "the coordinator has changed while it received a queue's state";
+            ServiceError::new(ProblemCode::Conflict, detail)
+        }
+        ProblemCode::GroupBusy => too_many_ranges(),
+        _ => error,
+    })
 }
 
 /// Checks that every broker that can be the coordinator can parse the entry.

@@ -1,7 +1,8 @@
 //! Export and import of a partition's batches, as they are stored.
 
 use super::{
-    COMMIT_WAIT, FORWARD_WAIT, allow_export, import_topic, invalid, local_view, settled_view,
+    COMMIT_WAIT, FORWARD_WAIT, allow_export, exports_keys, import_topic, invalid, is_trusted,
+    local_view, settled_view, without_keys,
 };
 use crate::service::Service;
 use crate::service::context::Context;
@@ -10,9 +11,10 @@ use crate::service::limits::memory::Lease;
 use crate::service::read::fetch::export::{ExportPage, read_around, read_here};
 use crate::service::read::fetch::reserve_read;
 use crate::service::router::Operation;
-use crate::service::router::reply::Reply;
+use crate::service::router::reply::WithBatches;
 use bytes::Bytes;
 use pubsub_core::backup::batches_to_import;
+use pubsub_core::backup::keys::adopted;
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::limits::POLL_BYTES_MAX;
 use pubsub_core::partition::AppendError;
@@ -30,7 +32,7 @@ pub(crate) async fn export(
     cx: &Context,
     name: &str,
     partition: Option<u32>,
-    from: Offset,
+    (from, with_keys): (Offset, bool),
 ) -> ServiceResult<(ExportHead, Bytes, Lease)> {
     cx.may_consume(name, None)?;
     allow_export(service).await?;
@@ -48,8 +50,11 @@ pub(crate) async fn export(
         Err(error) => read_around(service, request, error).await?,
     };
 
-    let (head, batches) = page.split();
-    let body = Bytes::from(batches.concat());
+    let WithBatches(head, mut batches) = page;
+    if !exports_keys(cx, with_keys) {
+        batches = Vec::from_iter(batches.into_iter().map(|it| it.with_receipts(&[])));
+    }
+    let body = Batch::all_to_link(&batches);
     service.quotas.charge(cx, name, Rate::Read, body.len());
     Ok((head, body, lease))
 }
@@ -81,6 +86,11 @@ pub(crate) async fn import(
         .partition_or_only(partition, "query")?;
     service.quotas.admit_publish(cx, name, body.len())?;
 
+    // A forged key could make the publishes of others fail.
+    let body = match is_trusted(cx) {
+        true => body,
+        false => without_keys(body),
+    };
     let (from, end) = range;
     let import = ImportRecords {
         partition,
@@ -134,6 +144,9 @@ pub(in crate::service) async fn append(
         return Err(refused(AppendError::StorageFull));
     }
 
+    let now_ms = crate::clock::trusted_ms();
+    let batches = batches.into_iter().map(|it| adopted(it, at.topic, now_ms));
+    let batches = batches.collect();
     let replicas = &service.replicas;
     let appended = replicas.import(at, batches, generation, timeout).await;
     appended.map(|_| end).map_err(refused)

@@ -2,6 +2,7 @@
 
 use super::{PEER_WAIT, admit, leader_view, outcome};
 use crate::service::Service;
+use crate::service::backup::{exports_keys, without_keys};
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, internal, topic_not_found, unavailable};
 use crate::service::limits::memory::Lease;
@@ -44,6 +45,7 @@ pub(crate) async fn export(
     service: &Service,
     cx: &Context,
     request: &Export,
+    with_keys: bool,
 ) -> ServiceResult<(Lease, Vec<u8>)> {
     let positions = &request.positions;
     let authorize = || {
@@ -57,7 +59,7 @@ pub(crate) async fn export(
     let deadline = Instant::now() + Duration::from_millis(request.wait_ms.min(WAIT_MS_MAX));
     let mut next_wait = Instant::now();
     loop {
-        let (lease, pages) = read_once(service, cx, request, deadline).await?;
+        let (lease, mut pages) = read_once(service, cx, request, deadline).await?;
         let has_news = positions
             .iter()
             .zip(&pages)
@@ -65,7 +67,10 @@ pub(crate) async fn export(
 
         if has_news || Instant::now() >= deadline {
             authorize()?;
-            for (position, (_, batches)) in positions.iter().zip(&pages) {
+            for (position, (_, batches)) in positions.iter().zip(&mut pages) {
+                if !exports_keys(cx, with_keys) {
+                    *batches = without_keys(batches.clone());
+                }
                 service
                     .quotas
                     .charge(cx, position.topic.as_str(), Rate::Read, batches.len());
@@ -266,6 +271,10 @@ async fn page(
     for batch in batches {
         let kept = batch.suffix(start);
         if let Some(kept) = kept.map_err(|error| internal("split a batch", &error))? {
+            // A batch that the mirror has in part brought its keys along then.
+            if kept.base_offset() == batch.base_offset() {
+                batch.put_receipts(&mut body);
+            }
             body.extend_from_slice(kept.bytes());
         }
     }

@@ -2,26 +2,25 @@
 
 use super::{COMMIT_WAIT, ITEMS_AT_ONCE, admit_change, invalid};
 use crate::service::Service;
-use crate::service::backup::progress::allow_part;
+use crate::service::backup::progress::{allow_part, commit, stage};
 use crate::service::context::Context;
 use crate::service::delayed::discard_delayed;
-use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::error::ServiceResult;
 use crate::service::queue::redrive::holds;
 use crate::service::queue::settings;
 use crate::service::topics::Topic;
 use futures::StreamExt;
 use pubsub_core::access::DEAD_LETTERS;
-use pubsub_core::backup::{DelayedBatch, split_cursor};
+use pubsub_core::backup::{DelayedBatch, Destination, split_cursor};
 use pubsub_core::delay::partition_of;
 use pubsub_core::feature::Feature;
-use pubsub_core::group::mirrored::MirrorEdit;
+use pubsub_core::group::mirrored::{MirrorEdit, RESTORE_GENERATION};
 use pubsub_core::group::work::SettingsChange;
 use pubsub_core::group::{Reader, requests};
 use pubsub_core::ids::Offset;
 use pubsub_core::mirror::delayed;
 use pubsub_core::mirror::wire::{StateChange, StateChanges, StateEdit};
 use pubsub_core::selector::Selector;
-use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::work::WorkSettings;
 use std::collections::BTreeMap;
 use tokio::time::Instant;
@@ -49,16 +48,14 @@ pub(crate) async fn apply(
 async fn apply_one(service: &Service, cx: &Context, change: StateChange) -> ServiceResult<()> {
     let topic = service.user_topic(cx, change.topic.as_str()).await?;
     let generation = change.generation;
+    if generation == RESTORE_GENERATION {
+        return Err(invalid("a mirror's generation is above 0"));
+    }
 
     let (part, edit) = match change.edit {
         StateEdit::Stage(part, edit) => (Some(part), *edit),
         edit => (None, edit),
     };
-    let is_commit = matches!(edit, StateEdit::Commit { .. });
-    if part.is_some() || is_commit {
-        let feature = Feature::Release0_6;
-        service.require_level(feature, "a staged snapshot").await?;
-    }
 
     let mut is_admitted = true;
     let (reader, edit) = match edit {
@@ -104,24 +101,23 @@ async fn apply_one(service: &Service, cx: &Context, change: StateChange) -> Serv
             reader,
             transfer,
             count,
-        } if part.is_none() => (reader, MirrorEdit::Commit { transfer, count }),
+        } if part.is_none() => {
+            return commit(service, (reader, topic.id, generation), transfer, count).await;
+        }
         StateEdit::Stage(..) | StateEdit::Commit { .. } => {
             return Err(invalid("this edit cannot be staged"));
         }
     };
-    let edit = match part {
-        Some(part) => MirrorEdit::Stage(part, is_admitted.then(|| Box::new(edit))),
-        None if is_admitted => edit,
-        None => return Ok(()),
-    };
-
-    let request = requests::mirror(reader, topic.id, generation, edit);
-    match service.group(request, Instant::now() + COMMIT_WAIT).await {
-        Err(error) if is_commit && error.code() == ProblemCode::GroupNotFound => {
-            let detail = "the coordinator has changed while it received a queue's state";
-            Err(ServiceError::new(ProblemCode::Conflict, detail))
+    match part {
+        Some(part) => {
+            let edit = is_admitted.then_some(edit);
+            stage(service, (reader, topic.id, generation), part, edit).await
         }
-        applied => applied,
+        None if is_admitted => {
+            let request = requests::mirror(reader, topic.id, generation, edit);
+            service.group(request, Instant::now() + COMMIT_WAIT).await
+        }
+        None => Ok(()),
     }
 }
 
@@ -156,9 +152,14 @@ async fn add_delayed(
     let to = topic.partition(first.partition)?;
     let (delays, known_at) = service.delay_topic(Instant::now() + COMMIT_WAIT).await?;
 
-    let now_ms = crate::clock::trusted_ms();
-    let batches = delayed::batches(entries, to, (generation, known_at), now_ms)
-        .map_err(|error| invalid(error.to_string()))?;
+    let destination = Destination {
+        to,
+        known_at,
+        generation: Some(generation),
+        now_ms: crate::clock::trusted_ms(),
+    };
+    let batches = delayed::batches(entries, destination);
+    let batches = batches.map_err(|error| invalid(error.to_string()))?;
     for batch in batches {
         service
             .append_internal(&delays, partition_of(to), batch, COMMIT_WAIT)

@@ -64,8 +64,10 @@ pub(crate) async fn claim(
         .require_level(Feature::Deduplication, "Idempotency-Key")
         .await?;
 
-    let key = KeyHash::new(topic.id, cx.principal.tenant().as_deref(), key);
+    let space = topic.entry.key_space.unwrap_or(topic.id);
+    let key = KeyHash::new(space, cx.principal.tenant().as_deref(), key);
     let mut fingerprint = Fingerprint::new(key);
+    let key = key.moved(space, topic.id);
     describe(&mut fingerprint);
     let this_use = KeyUse {
         fingerprint: fingerprint.finish(),

@@ -66,6 +66,7 @@ async fn dispatch(service: &Service, request: Request) -> Vec<u8> {
         Request::ExportMirror(it) => serve(service, it).await,
         Request::ExportProgress(it) => serve(service, it).await,
         Request::ExportRecords(it) => serve(service, it).await,
+        Request::ExportTransactions(it) => serve(service, it).await,
         Request::Fetch(it) => serve(service, it).await,
         Request::FindKey(it) => serve(service, it).await,
         Request::ImportMirror(it) => serve(service, it).await,

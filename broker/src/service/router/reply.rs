@@ -30,19 +30,22 @@ impl<T: Serialize + DeserializeOwned + Send> Reply for T {
     }
 }
 
-/// A reply whose body consists of batches.
+/// A reply whose body consists of batches, with their receipts.
 pub(in crate::service) struct WithBatches<T>(pub T, pub Vec<Batch>);
 
 impl<T: Serialize + DeserializeOwned + Send> Reply for WithBatches<T> {
     type Head = T;
 
     fn split(self) -> (T, Vec<Bytes>) {
-        let body = self.1.iter().map(|batch| batch.bytes().clone());
+        let body = self.1.iter().map(|batch| match batch.receipts() {
+            [] => batch.bytes().clone(),
+            _ => Batch::all_to_link([batch]),
+        });
         (self.0, body.collect())
     }
 
     fn join(head: T, body: Bytes) -> Option<Self> {
-        Some(Self(head, Batch::decode_all(body).ok()?))
+        Some(Self(head, Batch::all_from_link(body).ok()?))
     }
 }
 

@@ -162,6 +162,7 @@ fn topic(name: &str) -> Arc<TopicEntry> {
         grown: false,
         created: None,
         tombstones_expired_ms: None,
+        key_space: None,
         has_redrives: false,
         mirroring: Default::default(),
     })

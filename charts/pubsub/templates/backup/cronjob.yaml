@@ -4,6 +4,9 @@
 {{- $name := printf "%s-backup" (include "pubsub.fullname" .) -}}
 {{- $this := dict "root" . "component" "backup" "podLabels" $backup.podLabels -}}
 {{- $destination := required "backup.schedule needs backup.destination, such as s3://bucket/prefix" $backup.destination -}}
+{{- if and .Values.encryption.existingSecret (not $backup.encryptionSecret) (not $backup.allowUnencrypted) -}}
+{{- fail "records are encrypted at rest, but their backups would not be: set backup.encryptionSecret, with a new prefix in backup.destination, or backup.allowUnencrypted=true" -}}
+{{- end -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -56,7 +59,7 @@ spec:
               image: {{ include "pubsub.image" . }}
               imagePullPolicy: {{ .Values.image.pullPolicy }}
               command: [/pubsub]
-              args: [backup, {{ quote $destination }}, --report{{ with $backup.keep }}, --keep, {{ quote . }}{{ end }}]
+              args: [backup, {{ quote $destination }}, --report{{ with $backup.keep }}, --keep, {{ quote . }}{{ end }}{{ if $backup.allowUnencrypted }}, --allow-unencrypted{{ end }}]
               {{- with include "pubsub.secretEnvFrom" . }}{{ . | nindent 14 }}{{ end }}
               env: {{- include "pubsub.env" (dict "root" . "component" "backup" "own" (include "pubsub.backupEnv" .)) | nindent 16 }}
               terminationMessagePolicy: FallbackToLogsOnError

@@ -52,6 +52,7 @@ pub(super) async fn list(client: &Client) -> Result<SourceTopics, Error> {
                     // Kafka does not record this.
                     grown: false,
                     tombstones_expired_ms: None,
+                    key_space: None,
                     config,
                 },
                 mirror: Status::default(),

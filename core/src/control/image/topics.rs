@@ -35,6 +35,10 @@ pub struct TopicEntry {
     /// records. Set from [`crate::feature::Feature::Release0_6`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_redrives: bool,
+    /// The id with which idempotency keys are hashed, if the topic is a copy of that one. Set from
+    /// [`crate::feature::Feature::Release0_6`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_space: Option<crate::ids::TopicId>,
 }
 
 impl TopicEntry {

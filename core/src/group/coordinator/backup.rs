@@ -156,6 +156,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::backup::JobRetry;
+    use crate::group::records::{Record, barrier, begin_whole, end_whole};
     use crate::ids::{ConsumerId, GroupId};
 
     const TOPIC: TopicId = TopicId(uuid::Uuid::from_u128(1));
@@ -209,6 +210,31 @@ mod tests {
         ] {
             assert_eq!(imported(&[saved.clone(), saved.clone()]), (vec![saved], 1));
         }
+    }
+
+    #[test]
+    fn a_transfer_that_a_failover_has_cut_short_is_not_replayed() {
+        let mut groups = Groups::new();
+        let saved = [queue(4, &[(6, 9)], &[5]), queue(20, &[], &[])];
+        for part in &saved {
+            groups.import(0, TOPIC, part).unwrap().unwrap();
+        }
+        let [first, second] = groups.next.records.as_array().unwrap().clone();
+        let replayed = |log: &[Record]| {
+            let mut groups = Groups::new();
+            for (key, value) in log {
+                groups.replay(key, value.as_deref(), 0);
+            }
+            groups.export(0, |_| Some("t".to_owned()))
+        };
+
+        let whole = [begin_whole(), first.clone(), second.clone(), end_whole()];
+        assert_eq!(replayed(&whole), saved[1..]);
+        assert_eq!(replayed(&whole[..3]), []);
+        assert_eq!(
+            replayed(&[begin_whole(), second, barrier(), first]),
+            saved[..1]
+        );
     }
 
     #[test]

@@ -6,10 +6,11 @@ use super::work::QueueId;
 use crate::Mono;
 use crate::backup::Progress;
 use crate::group::kafka::share;
-use crate::group::mirrored::MirrorEdit;
-use crate::group::records::Position;
+use crate::group::mirrored::{MirrorEdit, RESTORE_GENERATION};
+use crate::group::records::{self, Position};
 use crate::group::{GroupError, GroupRequest, Reader, kafka, redrive};
 use crate::ids::TopicId;
+use crate::rules::Weakening;
 use std::collections::BTreeMap;
 
 impl Groups {
@@ -100,6 +101,10 @@ impl Groups {
                 // than a mirror that never completes a snapshot.
                 let _ = self.import(now, topic, &progress)?;
             }
+            MirrorEdit::Import(progress) => {
+                let imported = self.import(now, topic, &progress)?;
+                imported.map_err(|redrive::TooManyRanges| GroupError::Full)?;
+            }
             MirrorEdit::RemoveProgress(progress) => self.remove_progress(reader, topic, &progress),
             MirrorEdit::SetQueue(change) => {
                 let group = reader.group().ok_or(GroupError::NotFound)?;
@@ -115,6 +120,12 @@ impl Groups {
                 self.selectors
                     .remove_one(reader, &selector, &mut self.next.records);
             }
+            MirrorEdit::Stage(part, Some(edit))
+                if self.rules.without(Weakening::PartsAppliedAtOnce) =>
+            {
+                self.mirror(now, reader, (topic, generation), *edit)?;
+                self.transfers.stage(now, reader, part, None)?;
+            }
             MirrorEdit::Stage(part, edit) => {
                 let staged = edit.map(|edit| ((topic, generation), *edit));
                 self.transfers.stage(now, reader, part, staged)?;
@@ -125,9 +136,12 @@ impl Groups {
                 for (mirror, _) in &edits {
                     self.check_generation(*mirror)?;
                 }
-                for (mirror, edit) in edits {
-                    self.mirror(now, reader, mirror, edit)?;
-                }
+                // The records can need several appends, and a failover can come between them.
+                self.next.records.push(records::begin_whole());
+                let mut edits = edits.into_iter();
+                let applied = edits.try_for_each(|(at, edit)| self.mirror(now, reader, at, edit));
+                self.next.records.push(records::end_whole());
+                applied?;
             }
         }
         Ok(())
@@ -137,7 +151,8 @@ impl Groups {
         let mirroring = self.work.entry(topic).map(|entry| &entry.mirroring);
         let known = mirroring.filter(|mirroring| mirroring.generation >= generation);
         let mirroring = known.ok_or(GroupError::Unavailable)?;
-        if !mirroring.accepts_state(Some(generation)) {
+        let worker = (generation != RESTORE_GENERATION).then_some(generation);
+        if !mirroring.accepts_state(worker) {
             return Err(GroupError::ReadOnly);
         }
         Ok(())

@@ -14,7 +14,7 @@ use crate::group::redrive::{
     Change, Ledger, LedgerId, Marks, Operation, Plan, RedriveReply, TooManyRanges,
 };
 use crate::ids::{GroupId, TopicId, TopicName, TopicPartition};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The parts of a ledger's entries in a backup. Part 0 has its ranges.
 const FAILURES_PART: u32 = 1;
@@ -97,6 +97,25 @@ impl Groups {
         }
         self.redrives.log(id, change, &mut self.next);
         Ok(outcome)
+    }
+
+    /// Makes dead letters pending again whose redriven jobs go with the `deleted` topics. No redrive
+    /// could otherwise return them to a queue that is restored or recreated.
+    pub(super) fn give_back_letters(&mut self, deleted: &BTreeSet<TopicId>) {
+        let redriven = self.work.export_redriven(self.swept).into_iter();
+        for jobs in redriven.filter(|it| deleted.contains(&it.id.topic)) {
+            let is_of_group = |(id, _): &(&LedgerId, &Ledger)| {
+                id.group == jobs.id.group && id.dead_letter_topic == jobs.letters.topic
+            };
+            let ledgers = self.redrives.0.iter().filter(is_of_group);
+            let changed = Vec::from_iter(ledgers.filter_map(|(id, ledger)| {
+                let ledger = ledger.unmarked(jobs.letters.partition, &jobs.unfinished)?;
+                Some((id.clone(), Change::Whole(ledger)))
+            }));
+            for (id, change) in changed {
+                self.redrives.log(id, Some(change), &mut self.next);
+            }
+        }
     }
 
     /// Exports the unfinished redriven jobs, as entries of their dead-letter topics. Skips topics

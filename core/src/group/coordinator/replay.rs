@@ -21,9 +21,23 @@ impl Groups {
     /// them. `age_ms` is the record's age by the wall clock.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>, age_ms: u64) {
         self.log.add(key, value);
+        match (Key::parse(key), &mut self.transfers.logged) {
+            (Some(Key::Whole), logged) if value.is_some() => *logged = Some(Vec::new()),
+            (Some(Key::Whole), logged) => {
+                for ((key, value), age_ms) in logged.take().unwrap_or_default() {
+                    self.replay_now(Key::parse(&key), (&key, value.as_deref()), age_ms);
+                }
+            }
+            (Some(Key::Barrier), logged) => *logged = None,
+            (_, Some(logged)) => logged.push(((key.to_vec(), value.map(<[u8]>::to_vec)), age_ms)),
+            (parsed, None) => self.replay_now(parsed, (key, value), age_ms),
+        }
+    }
+
+    fn replay_now(&mut self, parsed: Option<Key>, record: (&[u8], Option<&[u8]>), age_ms: u64) {
+        let (key, value) = record;
         self.foreign.remove(key);
-        let understood =
-            Key::parse(key).map_or(key.is_empty(), |key| self.replay_known(key, value, age_ms));
+        let understood = parsed.map_or(key.is_empty(), |key| self.replay_known(key, value, age_ms));
         if let (false, Some(value)) = (understood, value) {
             self.foreign.insert(key.to_vec(), value.to_vec());
         }
@@ -31,7 +45,7 @@ impl Groups {
 
     fn replay_known(&mut self, key: Key, value: Option<&[u8]>, age_ms: u64) -> bool {
         match key {
-            Key::Barrier => true,
+            Key::Barrier | Key::Whole => true,
             Key::Epochs => parsed(value, |epochs| {
                 self.members.replay_epochs(epochs.unwrap_or_default())
             }),

@@ -1,9 +1,10 @@
-//! Collects the parts of a mirrored queue, so that it is replaced whole or not at all.
+//! Collects the parts of a mirrored or restored queue, so that it arrives whole or not at all.
 //!
-//! The parts are not logged. After a change of coordinator, the worker sends them again.
+//! The parts are not logged. After a change of coordinator, their sender starts over.
 
 use crate::Mono;
 use crate::group::mirrored::MirrorEdit;
+use crate::group::records::Record;
 use crate::group::{GroupError, Reader};
 use crate::ids::TopicId;
 use crate::mirror::wire::Part;
@@ -17,9 +18,13 @@ const ENTRIES_MAX: usize = 10_000_000;
 /// An edit, with the topic and the generation of the mirror that it is for.
 pub(super) type Staged = ((TopicId, u64), MirrorEdit);
 
-/// The newest transfer of each reader.
 #[derive(Debug, Default)]
-pub(super) struct Transfers(BTreeMap<Reader, Transfer>);
+pub(super) struct Transfers {
+    /// The newest transfer of each reader.
+    staged: BTreeMap<Reader, Transfer>,
+    /// During a replay, the records of a transfer whose end has not come yet, with their ages.
+    pub(super) logged: Option<Vec<(Record, u64)>>,
+}
 
 #[derive(Debug, Default)]
 struct Transfer {
@@ -31,7 +36,7 @@ struct Transfer {
 
 impl Transfers {
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.staged.is_empty()
     }
 
     pub(super) fn stage(
@@ -41,18 +46,24 @@ impl Transfers {
         part: Part,
         staged: Option<Staged>,
     ) -> Result<(), GroupError> {
-        if self.0.get(reader).is_some_and(|it| it.id != part.transfer) {
-            self.0.remove(reader);
+        if self
+            .staged
+            .get(reader)
+            .is_some_and(|it| it.id != part.transfer)
+        {
+            self.staged.remove(reader);
         }
         let entries = match &staged {
-            Some((_, MirrorEdit::SetProgress(it))) => 1 + it.retries.len() + it.acknowledged.len(),
+            Some((_, MirrorEdit::SetProgress(it) | MirrorEdit::Import(it))) => {
+                1 + it.retries.len() + it.acknowledged.len()
+            }
             Some(_) | None => 1,
         };
-        if entries + self.0.values().map(|it| it.entries).sum::<usize>() > ENTRIES_MAX {
+        if entries + self.staged.values().map(|it| it.entries).sum::<usize>() > ENTRIES_MAX {
             return Err(GroupError::Unavailable);
         }
 
-        let transfer = self.0.entry(reader.clone()).or_default();
+        let transfer = self.staged.entry(reader.clone()).or_default();
         transfer.id = part.transfer;
         transfer.touched = now;
         if transfer.parts.insert(part.index, staged).is_none() {
@@ -63,14 +74,14 @@ impl Transfers {
 
     /// Ends a transfer. Returns its edits in order, if it is complete.
     pub(super) fn take(&mut self, reader: &Reader, id: u64, count: u32) -> Option<Vec<Staged>> {
-        self.0.get(reader).filter(|it| it.id == id)?;
-        let parts = self.0.remove(reader)?.parts;
+        self.staged.get(reader).filter(|it| it.id == id)?;
+        let parts = self.staged.remove(reader)?.parts;
         let is_complete = parts.keys().copied().eq(0..count);
         is_complete.then(|| parts.into_values().flatten().collect())
     }
 
     pub(super) fn expire(&mut self, now: Mono) {
-        self.0.retain(|_, it| now < it.touched + IDLE_MS_MAX);
+        self.staged.retain(|_, it| now < it.touched + IDLE_MS_MAX);
     }
 }
 

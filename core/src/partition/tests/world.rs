@@ -208,6 +208,7 @@ impl World {
             grown: false,
             created: None,
             tombstones_expired_ms: None,
+            key_space: None,
             has_redrives: false,
             mirroring: Default::default(),
         };

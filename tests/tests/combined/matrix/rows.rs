@@ -133,6 +133,7 @@ fn records() -> Vec<Row> {
         http("POST /topics/{topic}/tokens", READ_TOPIC)
             .body(r#"{"subject": "ann", "keys": ["ann"]}"#),
         http("GET /topics/{topic}/export", READ_TOPIC),
+        http("GET /topics/{topic}/export/transactions", READ_TOPIC),
         http("POST /mirror/export", READ_TOPIC)
             .body(r#"{"positions": [{"topic": "{topic}", "partition": 0, "from": 0}]}"#),
         http("GET /export/progress", CONSUME).lists("{group}"),

@@ -163,7 +163,7 @@ async fn grants_are_restored_by_administrators_only_and_never_overwritten() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_keeps_the_verifiers_of_scram_users_in_an_extended_format() {
+async fn a_backup_keeps_the_verifiers_of_scram_users() {
     const EXPORT: &str = "GET /admin/grants?verifiers=true";
     let (source, target) = tokio::join!(cluster(), cluster());
     let root = token(Subject::Administrator);
@@ -176,16 +176,12 @@ async fn a_backup_keeps_the_verifiers_of_scram_users_in_an_extended_format() {
     assert!(before["shop"]["scram_users"][0]["verifier"].is_object());
 
     done(&run(&source, 1, &root, ("backup", dir.path()), &[]).await);
-    let manifest = std::fs::read(dir.path().join("manifest.json")).unwrap();
-    let manifest: Value = serde_json::from_slice(&manifest).unwrap();
-    assert_eq!(manifest["version"], 4);
-
     done(&run(&target, 1, &root, ("restore", dir.path()), &[]).await);
     assert_eq!(call(&target, EXPORT, Value::Null).await, before);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_keeps_the_certificates_of_grants_in_format_6() {
+async fn a_backup_keeps_the_certificates_of_grants() {
     let (source, target) = tokio::join!(cluster(), cluster());
     let root = token(Subject::Administrator);
     let dir = TempDir::new().unwrap();
@@ -193,8 +189,7 @@ async fn a_backup_keeps_the_certificates_of_grants_in_format_6() {
     let grant = json!({"certificates": ["CN=shop"], "topics": ["shop"], "allow": ["read"]});
     call(&source, "PUT /admin/grants/shop", grant.clone()).await;
 
-    let manifest = done(&run(&source, 1, &root, ("backup", dir.path()), &[]).await);
-    assert_eq!(manifest["version"], 6);
+    done(&run(&source, 1, &root, ("backup", dir.path()), &[]).await);
     done(&run(&target, 1, &root, ("restore", dir.path()), &[]).await);
     assert_eq!(
         call(&target, "GET /admin/grants", Value::Null).await["shop"],
@@ -235,8 +230,7 @@ async fn after_a_restore_revoking_a_grant_still_stops_dead_letters() {
     }
 
     let dir = TempDir::new().unwrap();
-    let manifest = done(&run(&source, 1, &root, ("backup", dir.path()), &[]).await);
-    assert_eq!(manifest["version"], 4);
+    done(&run(&source, 1, &root, ("backup", dir.path()), &[]).await);
     done(&run(&target, 1, &root, ("restore", dir.path()), &[]).await);
     assert_eq!(queue(&target, 1, &root).await["dead_letter_principal"], own);
 
@@ -452,6 +446,11 @@ async fn no_broker_exports_or_imports_what_the_grants_do_not_allow() {
         ],
         [3, 3]
     );
+
+    // The group `secret-spy` reads the selected topic.
+    let only = ["--topic", "shop"];
+    let saved = run(&cluster, 2, &user, ("backup", dir.path()), &only).await;
+    assert!(failed(&saved, 1).contains("not in the backup: groups of topic shop"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

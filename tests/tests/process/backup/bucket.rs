@@ -317,45 +317,6 @@ async fn groups_queues_delays_tenants_and_grants_continue_in_a_reinstalled_clust
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backups_of_all_format_versions_share_chunks_and_are_pruned_together() {
-    let world = World::start().await;
-    world
-        .create(json!({"name": "orders", "value_format": "legacy"}))
-        .await;
-    world.publish("orders", 1, "a").await;
-    let (first, _) = world.back_up().await;
-    let limit = json!({"topic": "orders", "rate_limit": 10});
-    call(&world.cluster, "PATCH /groups/workers", limit).await;
-    world.back_up().await;
-    let fair = json!({"topic": "orders", "fair": true});
-    call(&world.cluster, "PATCH /groups/workers", fair).await;
-    world.back_up().await;
-    let auto = json!({"value_format": "auto"});
-    call(&world.cluster, "PATCH /admin/topics/orders", auto).await;
-    let (last, _) = world.back_up().await;
-
-    let mut versions = Vec::new();
-    for name in world.objects("backups").await {
-        let document: Value = serde_json::from_slice(&world.get(&name).await).unwrap();
-        versions.push(document["version"].as_u64().unwrap());
-    }
-    versions.sort_unstable();
-    assert_eq!(versions, [3, 5, 7, 9]);
-
-    world.run("backups prune URL --keep 1ms").await;
-    assert_eq!(world.ids().await, [last]);
-    let chunks = world.objects("data").await;
-    assert!(chunks.iter().any(|name| name.contains(&first)));
-    world.assert_restores("orders", 1).await;
-
-    let cluster = single_broker().await;
-    let world = World { cluster, ..world };
-    world.run("restore URL").await;
-    let group = call(&world.cluster, "GET /groups/workers", Value::Null).await;
-    assert_eq!(group["work"][0]["fair"], true);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_directory_restores_under_another_name_and_a_reported_backup_sets_the_metric() {
     let world = World::start().await;
     world.create(json!({"name": "orders"})).await;

@@ -2,6 +2,7 @@
 //! original (oldest) backup format.
 
 use super::{call, command, done, failed, output, pubsub, records, request};
+use crate::holding::Holding;
 use anyhow::ensure;
 use pubsub_core::ids::LeaderEpoch;
 use pubsub_core::record::{Batch, BatchBuilder, ValueKind};
@@ -159,8 +160,13 @@ async fn a_restore_survives_being_killed_and_losing_its_leader_and_stores_nothin
         (&log["start"], &log["end"], &log["records"]),
         (&json!(100), &json!(6_100), &json!(6_000))
     );
-    let mut bytes =
-        bytes::Bytes::from(std::fs::read(copy.path().join(log["file"].as_str().unwrap())).unwrap());
+    let chunks = log["chunks"].as_array().unwrap().iter();
+    let objects = chunks.map(|it| {
+        copy.path()
+            .join("data")
+            .join(it["object"].as_str().unwrap())
+    });
+    let mut bytes = bytes::Bytes::from_iter(objects.flat_map(|it| std::fs::read(it).unwrap()));
     for saved in &batches {
         let restored = Batch::decode(bytes.split_to(saved.bytes().len())).unwrap();
         assert!(restored.records().eq(saved.records()), "{saved:?}");
@@ -168,54 +174,25 @@ async fn a_restore_survives_being_killed_and_losing_its_leader_and_stores_nothin
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_that_failed_for_one_topic_saves_the_others_and_resumes() {
+async fn the_intact_batches_of_a_corrupt_file_from_before_0_6_0_are_restored() {
     let cluster = CLUSTER.get().await;
-    let topics = [
-        Topic::create(&cluster, 1, "first", "rf=3").await,
-        Topic::create(&cluster, 1, "second", "rf=3").await,
-    ];
-    for topic in &topics {
-        topic.publish(1, "one").await;
-    }
+    let name = unique("salvaged");
+    let batches = (0..3).map(|offset| batch(offset, ValueKind::Bytes, &[7; 1_000]));
     let dir = TempDir::new().unwrap();
-    let saved = dir.path().to_str().unwrap();
-    let backup = ["backup", saved, "-q", "-o", "json"];
-    let mut manifest = done(
-        &pubsub(
-            &cluster,
-            &[
-                &backup[..],
-                &["--topic", &topics[0].name, "--topic", &topics[1].name],
-            ]
-            .concat(),
-        )
-        .await,
-    );
-    // Edit the manifest so that the backup appears to have been interrupted. Replace the first
-    // topic's file with a directory, so that the resumed backup fails for that topic.
-    let blocked = dir
-        .path()
-        .join(manifest["topics"][0]["logs"][0]["file"].as_str().unwrap());
-    std::fs::remove_file(&blocked).unwrap();
-    std::fs::create_dir(&blocked).unwrap();
-    (manifest["finished"], manifest["state_saved"]) = (Value::Null, json!(false));
-    (0..2).for_each(|index| manifest["topics"][index]["logs"] = json!([]));
-    std::fs::write(dir.path().join("manifest.json"), manifest.to_string()).unwrap();
+    write_backup(dir.path(), &[(&name, batches.collect())]);
+    let mut content = std::fs::read(dir.path().join(&name)).unwrap();
+    content[1_500] ^= 1;
+    std::fs::write(dir.path().join(&name), content).unwrap();
 
-    let errors = failed(&pubsub(&cluster, &backup).await, 1);
-    assert!(
-        errors.contains(&format!("topic {}: ", topics[0].name)),
-        "{errors}"
-    );
-    std::fs::remove_dir(&blocked).unwrap();
-    for topic in &topics {
-        topic.publish(1, "two").await;
-    }
-    let manifest = done(&pubsub(&cluster, &backup).await);
-    assert_eq!(
-        [0, 1].map(|index| manifest["topics"][index]["logs"][0]["end"].as_u64()),
-        [Some(2), Some(1)]
-    );
+    let saved = dir.path().to_str().unwrap();
+    let partial = pubsub(&cluster, &["restore", saved, "--allow-partial"]).await;
+    assert!(failed(&partial, 1).contains("records at offsets 1 to 1"));
+    let restored = records(&cluster, &name, 0).await;
+    let offsets: Vec<_> = restored.iter().map(|it| it["offset"].clone()).collect();
+    assert_eq!(offsets, [0, 2]);
+
+    let added = pubsub(&cluster, &["backup", saved]).await;
+    assert!(failed(&added, 2).contains("holds other files"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -224,34 +201,25 @@ async fn a_dead_letter_topic_that_is_created_during_a_backup_is_saved() {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
     let topic = Topic::create(&cluster, 1, "jobs", "rf=3").await;
     topic.publish(1, "fails").await;
-    let dir = TempDir::new().unwrap();
-    let backup = ["backup", dir.path().to_str().unwrap(), "-q", "-o", "json"];
-    // Edit the manifest to simulate a backup that was interrupted after it had listed the topics,
-    // but before it had saved the consumers' progress.
-    let mut manifest = done(&pubsub(&cluster, &backup).await);
-    (manifest["finished"], manifest["state_saved"]) = (Value::Null, json!(false));
-    manifest["topics"][0]["logs"] = json!([]);
-    std::fs::write(dir.path().join("manifest.json"), manifest.to_string()).unwrap();
-
-    let post = async |path: &str, body: &Value| {
-        Http::new()
-            .post_json(&format!("{}{path}", cluster.urls()[0]), body)
-            .await
-            .unwrap()
-            .expect(200)
-    };
-    let mut queue = json!({"topic": topic.name, "group_id": "workers"});
-    queue["dead"] = json!([post("/take", &queue).await["records"][0]["receipt"]]);
-    post("/ack", &queue).await;
     let dead = format!("{}.dead", topic.name);
-    let letter = post(
-        "/take",
-        &json!({"topic": dead, "group_id": "workers", "timeout_ms": 30_000}),
-    )
-    .await;
-    assert_eq!(letter["records"][0]["value"], "fails");
+    let dir = TempDir::new().unwrap();
+    let proxy = Holding::start(cluster.url(1), |it| it.starts_with("/export/progress")).await;
+    let arguments = ["backup", dir.path().to_str().unwrap(), "-o", "json"];
+    let mut backup = command(&proxy.url, &arguments);
 
-    let saved = done(&pubsub(&cluster, &backup).await)["topics"][1].take();
+    let (saved, ()) = tokio::join!(output(backup.args(["--topic", &topic.name])), async {
+        proxy.await_held_after(0, "").await;
+        let mut queue = json!({"topic": topic.name, "group_id": "workers"});
+        let taken = call(&cluster, "POST /take", queue.clone()).await;
+        queue["dead"] = json!([taken["records"][0]["receipt"]]);
+        call(&cluster, "POST /ack", queue).await;
+        let take = json!({"topic": dead, "group_id": "workers", "timeout_ms": 25_000});
+        let letter = call(&cluster, "POST /take", take).await;
+        assert_eq!(letter["records"][0]["value"], "fails");
+        proxy.release();
+    });
+
+    let saved = done(&saved)["topics"][1].take();
     assert_eq!(
         (&saved["name"], &saved["logs"][0]["records"]),
         (&json!(dead), &json!(1))
@@ -304,8 +272,8 @@ async fn a_url_is_refused_and_creates_no_directory() {
     let dir = TempDir::new().unwrap();
     for name in ["backup", "restore"] {
         let refused =
-            output(command(&cluster.url(1), &[name, "gs://b/x"]).current_dir(dir.path())).await;
-        assert!(failed(&refused, 2).contains("gs:// URLs are not supported"));
+            output(command(&cluster.url(1), &[name, "ftp://b/x"]).current_dir(dir.path())).await;
+        assert!(failed(&refused, 2).contains("ftp:// URLs are not supported"));
     }
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
 }

@@ -94,8 +94,7 @@ async fn a_restored_topic_keeps_its_partitioner_and_format_whoever_created_it() 
     };
     let before = describe().await;
     let dir = cluster.dir().join("backup").display().to_string();
-    let manifest = done(&pubsub(&cluster, &["backup", &dir, "-q", "-o", "json"]).await);
-    assert_eq!(manifest["version"], 8);
+    done(&pubsub(&cluster, &["backup", &dir, "-q"]).await);
 
     for has_owner in [false, true] {
         for name in names {

@@ -18,12 +18,11 @@ pub(super) async fn single_broker() -> Cluster {
     .await
 }
 
-/// Backs up into a new directory. Returns the directory and the backup's format version.
-pub(super) async fn back_up(cluster: &Cluster) -> (TempDir, Value) {
+/// Backs up into a new directory.
+pub(super) async fn back_up(cluster: &Cluster) -> TempDir {
     let dir = TempDir::new().unwrap();
-    let arguments = ["backup", dir.path().to_str().unwrap(), "-q", "-o", "json"];
-    let version = done(&pubsub(cluster, &arguments).await)["version"].clone();
-    (dir, version)
+    done(&pubsub(cluster, &["backup", dir.path().to_str().unwrap(), "-q"]).await);
+    dir
 }
 
 async fn take_one(cluster: &Cluster) -> Value {
@@ -55,14 +54,12 @@ async fn a_queue_keeps_its_rate_limit_jitter_and_snoozed_and_cancelled_jobs() {
     call(&source, "POST /ack", snooze).await;
     let cancel = json!({"topic": "jobs", "jobs": [{"partition": 0, "offset": 1}]});
     call(&source, "POST /groups/workers/cancel", cancel).await;
-    assert_eq!(back_up(&source).await.1, 2);
 
     let pacing = json!({
         "topic": "jobs", "rate_limit": 6_000, "rate_period_ms": 60_000, "backoff_jitter_percent": 30,
     });
     call(&source, "PATCH /groups/workers", pacing.clone()).await;
-    let (dir, version) = back_up(&source).await;
-    assert_eq!(version, 4);
+    let dir = back_up(&source).await;
 
     done(&pubsub(&target, &["restore", dir.path().to_str().unwrap(), "-q"]).await);
 
@@ -122,7 +119,7 @@ async fn a_selected_topic_brings_its_dead_letters_into_a_topic_with_more_partiti
     .await;
     assert_eq!(redrive["redriven"], 1, "{redrive}");
     assert_eq!(take_one(&target).await["value"], "fails");
-    for entry in [dir.clone(), dir.join("manifest.json")] {
+    for entry in [dir.clone(), dir.join("data")] {
         assert_eq!(entry.metadata().unwrap().mode() & 0o077, 0, "{entry:?}");
     }
 }

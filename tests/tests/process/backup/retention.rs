@@ -13,12 +13,10 @@ async fn retention_groups_and_the_retention_of_dead_letters_are_restored() {
 
     let set = "group set workers --topic jobs --dead-letter-retention 1h";
     done(&pubsub(&source, &set.split(' ').collect::<Vec<_>>()).await);
-    assert_eq!(back_up(&source).await.1, 2);
 
     let alter = ["topic", "alter", "jobs", "--retention-group", "workers"];
     done(&pubsub(&source, &alter).await);
-    let (dir, version) = back_up(&source).await;
-    assert_eq!(version, 4);
+    let dir = back_up(&source).await;
 
     done(&pubsub(&target, &["restore", dir.path().to_str().unwrap(), "-q"]).await);
 

@@ -20,8 +20,7 @@ async fn a_restored_group_keeps_its_defaults_and_skips_nothing_in_a_later_topic(
     call(&source, "PATCH /groups/workers", settings.clone()).await;
     create_with_record(&source, "jobs.new").await;
 
-    let (dir, version) = back_up(&source).await;
-    assert_eq!(version, 4);
+    let dir = back_up(&source).await;
     done(&pubsub(&target, &["restore", dir.path().to_str().unwrap(), "-q"]).await);
 
     let group = call(&target, "GET /groups/workers", Value::Null).await;

@@ -1,10 +1,8 @@
 //! A backup during which a delayed record is delivered.
 
 use super::pending::{CLUSTER, HOUR_MS, publish_at, pubsub};
-use super::{WAIT_MAX, all, wall_ms};
-use axum::Router;
-use axum::body::Bytes;
-use axum::http::{HeaderMap, Method, StatusCode, Uri};
+use super::{all, wall_ms};
+use crate::holding::Holding;
 use pubsub_core::backup::cursor;
 use pubsub_core::delay::partition_of;
 use pubsub_core::ids::{TopicId, TopicPartition};
@@ -15,9 +13,7 @@ use pubsub_tests::cluster::topic::{Topic, unique};
 use pubsub_tests::http::{Content, Http};
 use serde_json::json;
 use std::sync::Arc;
-use tokio::net::TcpListener;
 use tokio::process::Command;
-use tokio::sync::{Notify, Semaphore};
 
 const PARTITIONS: u32 = 6;
 
@@ -54,55 +50,6 @@ async fn layout(cluster: &Arc<Cluster>) -> Layout {
     }
 }
 
-/// A proxy that holds one request until `gate` has a permit.
-struct Proxy {
-    broker: String,
-    held_target: String,
-    is_holding: Notify,
-    gate: Semaphore,
-}
-
-impl Proxy {
-    /// Starts the proxy, and returns its URL.
-    async fn serve(self: Arc<Self>) -> String {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
-
-        let forward = move |method: Method, uri: Uri, mut headers: HeaderMap, body: Bytes| {
-            let proxy = Arc::clone(&self);
-            async move {
-                let target = uri.path_and_query().unwrap().to_string();
-                if target == proxy.held_target {
-                    proxy.is_holding.notify_one();
-                    drop(proxy.gate.acquire().await.unwrap());
-                }
-
-                let url = format!("{}{target}", proxy.broker);
-                let mut content = Content {
-                    headers: Vec::new(),
-                    body: (!body.is_empty()).then(|| body.to_vec()),
-                };
-                headers.remove("host");
-                for (name, value) in &headers {
-                    content = content.with(name.as_str(), value.to_str().unwrap());
-                }
-
-                let http = Http::new();
-                let response = http.try_send(method.as_str(), &url, content, WAIT_MAX);
-                let mut response = response.await.unwrap();
-
-                // The proxy sends the body in one piece.
-                response.headers.remove("transfer-encoding");
-                let status = StatusCode::from_u16(response.status).unwrap();
-                (status, response.headers, response.body)
-            }
-        };
-        let router = Router::new().fallback(forward);
-        tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
-        url
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_has_a_record_that_is_delivered_to_a_new_partition_while_it_runs() {
     let cluster = CLUSTER.get().await;
@@ -126,25 +73,19 @@ async fn a_backup_has_a_record_that_is_delivered_to_a_new_partition_while_it_run
     publish_at(&topic, 1, wall_ms() + HOUR_MS, record("pending")).await;
 
     // The backup cannot see the first record until it has been delivered.
-    let proxy = Arc::new(Proxy {
-        broker: cluster.url(1),
-        held_target: format!("/export/delayed?cursor={old_cursor}"),
-        is_holding: Notify::new(),
-        gate: Semaphore::new(0),
-    });
-    let brokers = Arc::clone(&proxy).serve().await;
+    let held = format!("/export/delayed?cursor={old_cursor}");
+    let proxy = Holding::start(cluster.url(1), move |target| target == held).await;
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("backup").display().to_string();
     let mut backup = Command::new(binary("pubsub"));
     backup
         .args(["backup", &path, "--topic", &topic.name])
-        .args(["--brokers", &brokers])
+        .args(["--brokers", &proxy.url])
         .kill_on_drop(true);
     let deliver = async {
-        let held = tokio::time::timeout(WAIT_MAX, proxy.is_holding.notified());
-        held.await.expect("the backup reads the delayed records");
+        proxy.await_held_after(0, "").await;
         all(&topic, 1, PARTITIONS, 1).await;
-        proxy.gate.add_permits(1);
+        proxy.release();
     };
     let (output, ()) = tokio::join!(backup.output(), deliver);
     let output = output.unwrap();

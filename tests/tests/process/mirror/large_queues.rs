@@ -4,6 +4,7 @@ use super::{
     WAIT_MAX, await_committed, await_field, call, clusters, commit, create, done, get, one_broker,
     promote, publish, start_worker,
 };
+use crate::holding::Holding;
 use anyhow::ensure;
 use pubsub_core::control::VERSIONS;
 use pubsub_tests::cluster::await_condition::eventually;
@@ -13,6 +14,8 @@ use pubsub_tests::http::items;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::os::unix::fs::symlink;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::process::Command;
 
@@ -128,9 +131,21 @@ async fn waiting_jobs_survive_a_kill_a_promotion_and_a_restore() {
 
     let dir = tempfile::TempDir::new().unwrap();
     let path = dir.path().to_str().unwrap();
-    let saved = pubsub(&target, &["backup", path, "-q", "-o", "json"]).await;
-    assert_eq!(saved["version"], 6);
+    pubsub(&target, &["backup", path, "-q"]).await;
     let restored = Cluster::ready(one_broker()).await;
+
+    // The first restore is killed before its last part.
+    let sent = AtomicU32::new(0);
+    let is_last = move |it: &str| it.contains("/import/progress") && sent.fetch_add(1, Relaxed) > 1;
+    let proxy = Holding::start(restored.url(1), is_last).await;
+    let mut first = Command::new(binary("pubsub"));
+    first.args(["restore", path, "--brokers", &proxy.url]);
+    let mut first = first.kill_on_drop(true).spawn().unwrap();
+    proxy.await_held_after(2, "/import/progress").await;
+    first.kill().await.unwrap();
+    let groups = get(&restored, "/groups").await.unwrap();
+    assert_eq!(groups["groups"], json!([]), "a part of the queue is there");
+
     pubsub(&restored, &["restore", path, "-q"]).await;
     check(&restored, KEYS + 2).await;
 }

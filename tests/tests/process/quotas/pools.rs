@@ -310,16 +310,20 @@ async fn back_up(team: &Team, round: u64, group: &str) {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{errors}");
 
-    let manifest = std::fs::read(backup.join("manifest.json")).unwrap();
-    let manifest: Value = serde_json::from_slice(&manifest).unwrap();
+    let mut envelopes = std::fs::read_dir(backup.join("backups")).unwrap();
+    let envelope = std::fs::read(envelopes.next().unwrap().unwrap().path()).unwrap();
+    let envelope: Value = serde_json::from_slice(&envelope).unwrap();
+    let manifest = &envelope["content"];
     let mut topics = manifest["topics"].as_array().unwrap().iter();
     let topic = topics.find(|topic| topic["name"] == team.topic).unwrap();
     assert_eq!(topic["logs"][0]["end"], 3 + 2 * round, "{topic}");
     assert_eq!(topic["delayed_records"], 1 + round, "{topic}");
 
-    let has_group = std::fs::read_dir(&backup).unwrap().any(|entry| {
-        let progress = std::fs::read_to_string(entry.unwrap().path().join("progress.jsonl"));
-        progress.is_ok_and(|lines| lines.contains(group))
+    let chunks = topic["progress"]["chunks"].as_array().unwrap();
+    let has_group = chunks.iter().any(|chunk| {
+        let lines =
+            std::fs::read_to_string(backup.join("data").join(chunk["object"].as_str().unwrap()));
+        lines.unwrap().contains(group)
     });
     assert!(has_group, "{group} is not in the backup");
 }

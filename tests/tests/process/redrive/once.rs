@@ -171,41 +171,26 @@ async fn a_dead_letter_that_was_written_twice_is_redriven_once_across_restores()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restore_warns_of_jobs_that_were_redriven_to_the_deleted_topic() {
+async fn a_job_that_was_redriven_after_the_backup_is_a_dead_letter_again_unless_it_has_run() {
     let cluster = CLUSTER.get().await;
     let queue = Queue::create(&cluster, "rf=3").await;
-    let (group, topic) = (&queue.group, &queue.topic.name);
+    let topic = &queue.topic.name;
     queue.topic.publish(1, 1).await;
-    queue.fail(1).await;
+    queue.topic.publish(1, 2).await;
+    queue.fail(2).await;
 
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("backup").display().to_string();
     let backup = format!("backup {path} --topic {topic} --topic {topic}.dead");
     assert_eq!(queue.cli(&backup).await.0, 0);
 
-    let warning = format!("group {group} has redriven dead letters to an earlier topic {topic}:");
-    let restore_warns = async || {
-        let (code, output) = queue.cli(&format!("restore {path}")).await;
-        assert_eq!(code, 0, "{output}");
-        output.contains(&warning)
-    };
+    assert_eq!(queue.redrive().await, (2, 0, 0));
+    queue.report("done", &queue.take(1).await).await;
     let delete = format!("DELETE /admin/topics/{topic}");
     queue.call(&delete, Value::Null).await;
-    assert!(!restore_warns().await);
+    let (code, output) = queue.cli(&format!("restore {path}")).await;
+    assert_eq!(code, 0, "{output}");
 
-    assert_eq!(queue.redrive().await, (1, 0, 0));
-    queue.call(&delete, Value::Null).await;
-    assert!(restore_warns().await);
-    assert!(!restore_warns().await, "a repeated restore changes nothing");
-
-    // An operator recreates a deleted topic before anyone can restore it.
-    queue.call(&delete, Value::Null).await;
-    let create = json!({"name": topic, "rf": 3});
-    queue.call("POST /admin/topics?wait=ready", create).await;
-    assert!(restore_warns().await);
-
-    let letter = queue.list(true, 1).await.remove(0);
-    let job = json!({"value": 1, "headers": letter.headers});
-    publish(&queue.topic, &[job]).await;
-    assert_eq!(queue.take(1).await[0]["offset"], 1);
+    assert_eq!(queue.redrive().await, (1, 1, 0));
+    assert_eq!(queue.drain(1).await, [2]);
 }

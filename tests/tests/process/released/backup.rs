@@ -153,6 +153,33 @@ async fn incremental_backups_of_0_5_0_are_restored_from_a_bucket_with_and_withou
     restores_from_a_bucket("0.5.0").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_is_added_to_those_of_0_5_0_and_they_are_pruned_together() {
+    let cluster = broker_for("0.5.0").await;
+    let (from, dir) = (fixture("0.5.0/bucket/plain"), cluster.dir().join("saved"));
+    for file in files(&from) {
+        std::fs::create_dir_all(dir.join(&file).parent().unwrap()).unwrap();
+        std::fs::copy(from.join(&file), dir.join(&file)).unwrap();
+    }
+    let saved = dir.to_str().unwrap();
+    restore(&cluster, saved, &[]).await;
+
+    let run = async |arguments: &[&str]| -> Value {
+        let mut command = Command::new(binary("pubsub"));
+        command.args(arguments).args([saved, "-o", "json"]);
+        let output = command.env("PUBSUB_BROKERS", cluster.url(1)).output();
+        let output = output.await.unwrap();
+        assert!(output.status.success(), "{output:?}");
+        serde_json::from_slice(&output.stdout).unwrap()
+    };
+    run(&["backup", "--keep=1ms"]).await;
+
+    // Each cluster keeps its newest backup.
+    let intact = run(&["backups", "verify"]).await;
+    assert_eq!(intact.as_array().unwrap().len(), 2, "{intact}");
+    assert_ne!(intact[0]["cluster_id"], intact[1]["cluster_id"]);
+}
+
 async fn restores_from_a_bucket(version: &str) {
     let server = Server::start().await;
     let endpoint = format!("http://{}", server.address);

@@ -1,12 +1,15 @@
 //! Reads batches for another cluster: for a backup or a mirror.
 //!
 //! Records of committed transactions are exported as ordinary records, without their producers.
-//! Aborted records and markers are omitted, which leaves gaps in the offsets.
+//! Aborted records and markers are omitted, which leaves gaps in the offsets. Idempotency keys travel
+//! beside their batches.
 
 use super::nobody;
 use crate::service::Service;
 use crate::service::error::{ServiceError, ServiceResult, internal, unreadable};
 use crate::service::router::reply::WithBatches;
+use pubsub_core::backup::keys::ExportedKeys;
+use pubsub_core::feature::Feature;
 use pubsub_core::group::redrive::with_backup_marks;
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::partition::ReplicaView;
@@ -64,10 +67,32 @@ pub(in crate::service) async fn read_here(
     };
     let batches = portable(&stored, view, at.partition, newer.log_start)
         .map_err(|error| internal("prepare batches for an export", &error))?;
+    let keys = keys_of(service, at, &stored).await?;
+    let batches = batches.into_iter().map(|it| keys.attach(it)).collect();
     Ok((
         WithBatches(head, batches),
         stored.first().map(Batch::base_timestamp_ms),
     ))
+}
+
+/// Returns the idempotency keys of batches that this broker has read from a partition.
+pub(in crate::service) async fn keys_of(
+    service: &Service,
+    at: TopicPartition,
+    stored: &[Batch],
+) -> ServiceResult<ExportedKeys> {
+    let image = service.image().await?;
+    let ends = stored.first().zip(stored.last());
+    let Some((first, last)) = ends.filter(|_| image.has(Feature::Release0_6)) else {
+        return Ok(ExportedKeys::default());
+    };
+
+    let offsets = first.base_offset()..last.end_offset();
+    let receipts = service.replicas.list_keys(at, offsets).await;
+    let receipts = receipts.ok_or_else(|| nobody(at.partition))?;
+    let space_of = |id| Some(image.topics.get(&id)?.key_space.unwrap_or(id));
+    let now_ms = crate::clock::trusted_ms();
+    Ok(ExportedKeys::new(&receipts, space_of, now_ms))
 }
 
 /// Returns the visible records from `start` on, without what has a meaning only in this cluster.

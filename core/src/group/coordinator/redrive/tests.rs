@@ -69,6 +69,7 @@ impl Site {
             mirroring: Default::default(),
             created: None,
             tombstones_expired_ms: None,
+            key_space: None,
             has_redrives: false,
         });
         let image = Image::genesis(ClusterId(Uuid::nil()), ControllerEpoch(1), BTreeMap::new());

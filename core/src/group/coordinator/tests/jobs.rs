@@ -102,6 +102,7 @@ impl Site {
             grown: self.grown,
             created: None,
             tombstones_expired_ms: None,
+            key_space: None,
             has_redrives: false,
             mirroring: Default::default(),
         });

@@ -59,11 +59,9 @@ async fn what_is_intact_is_restored_at_its_offsets_and_the_rest_is_listed() {
         commit(&world).await;
         world.back_up().await;
     }
-    let dir = world.server.dir().join("saved");
-    let saved = world.run(&format!("backup {}", dir.display())).await;
     let in_bucket = world.run("restore URL --dry-run").await;
 
-    // Both backups lose the second record and the consumers' progress.
+    // The backup loses the second record and the consumers' progress.
     let object = |chunk: &Value| format!("prod/data/{}", chunk["object"].as_str().unwrap());
     let topic = &in_bucket["topics"][0];
     let second = object(&topic["logs"][0]["chunks"][1]);
@@ -73,31 +71,21 @@ async fn what_is_intact_is_restored_at_its_offsets_and_the_rest_is_listed() {
     let progress = object(&topic["progress"]["chunks"][0]);
     world.store.delete(&progress.as_str().into()).await.unwrap();
 
-    let path = |file: &Value| dir.join(file["file"].as_str().unwrap());
-    let batches = path(&saved["topics"][0]["logs"][0]);
-    let mut content = std::fs::read(&batches).unwrap();
-    let middle = content.len() / 2;
-    content[middle] ^= 1;
-    std::fs::write(&batches, content).unwrap();
-    std::fs::remove_file(path(&saved["topics"][0]["progress"])).unwrap();
-
-    for (source, copy) in [("URL", "one"), (dir.to_str().unwrap(), "two")] {
-        let line = format!("restore {source} --topic orders --as {copy}");
-        assert!(failed(&world.attempt(&line).await, 1).contains("--allow-partial"));
-        for _ in 0..2 {
-            let partial = world.attempt(&format!("{line} --allow-partial")).await;
-            let errors = failed(&partial, 1);
-            assert!(
-                errors.contains("partition 0: records at offsets 1 to 1"),
-                "{errors}"
-            );
-            let restored = printed(&partial);
-            assert_eq!(restored["topics"][0]["records"], 2, "{errors}");
-            assert_eq!(restored["missing"].as_array().unwrap().len(), 2);
-        }
-        assert_eq!(offsets(&world, copy, 0).await, [0, 2]);
-        assert_eq!(committed(&world, copy).await, 0);
+    let line = "restore URL --topic orders --as copy";
+    assert!(failed(&world.attempt(line).await, 1).contains("--allow-partial"));
+    for _ in 0..2 {
+        let partial = world.attempt(&format!("{line} --allow-partial")).await;
+        let errors = failed(&partial, 1);
+        assert!(
+            errors.contains("partition 0: records at offsets 1 to 1"),
+            "{errors}"
+        );
+        let restored = printed(&partial);
+        assert_eq!(restored["topics"][0]["records"], 2, "{errors}");
+        assert_eq!(restored["missing"].as_array().unwrap().len(), 2);
     }
+    assert_eq!(offsets(&world, "copy", 0).await, [0, 2]);
+    assert_eq!(committed(&world, "copy").await, 0);
 
     // The next backup does not build on the missing object.
     world.back_up().await;
@@ -150,7 +138,6 @@ async fn a_backup_without_a_partition_is_incomplete_and_displaces_no_complete_on
     for backup in [&first, &second] {
         assert!(failed(backup, 1).contains("topic orders, partition 1: all records"));
     }
-    assert_eq!(printed(&second)["version"], 4);
     let listed = world.run("backups list URL").await;
     assert_eq!(listed[0]["id"], complete);
     assert_eq!(listed[1]["missing"][0]["partition"], 1);
@@ -165,10 +152,7 @@ async fn a_backup_without_a_partition_is_incomplete_and_displaces_no_complete_on
 
     world.run("backup URL --keep 1ms").await;
     assert_eq!(world.ids().await.len(), 1);
-    let users_own = format!("{dir}/retry/notes");
-    std::fs::create_dir_all(&users_own).unwrap();
-    assert_eq!(world.run(&format!("backup {dir}")).await["version"], 2);
-    assert!(std::fs::exists(&users_own).unwrap());
+    world.run(&format!("backup {dir}")).await;
     world
         .run(&format!("restore {dir} --topic orders --as three"))
         .await;
@@ -217,7 +201,7 @@ async fn schemas_are_read_after_all_other_records() {
     let exports = Arc::new(Mutex::new(Vec::new()));
     let seen = exports.clone();
     let observe = move |uri: &str| {
-        if uri.starts_with("/topics/") {
+        if uri.ends_with("/export?partition=0&from=0") {
             seen.lock().unwrap().push(uri.contains("_schemas"));
         }
         false

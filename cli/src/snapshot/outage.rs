@@ -14,23 +14,46 @@ const REFRESH_AFTER: Duration = Duration::from_secs(5);
 
 /// The partitions that had no leader when a request ran out of retries. The backup has waited for
 /// them once. Waiting for each in turn would delay the available partitions by hours.
-pub(super) struct Outage<'a> {
-    pub(super) client: &'a Client,
+pub(crate) struct Outage<'a> {
+    pub(crate) client: &'a Client,
     leaderless: RefCell<BTreeSet<(String, u32)>>,
     refreshed: Cell<Instant>,
+    /// What was left out. `None` if nothing may be.
+    skipped: Option<RefCell<BTreeSet<String>>>,
 }
 
 impl<'a> Outage<'a> {
-    pub(super) fn new(client: &'a Client) -> Self {
+    /// For a backup, which is better incomplete than missing.
+    pub(crate) fn tolerated(client: &'a Client) -> Self {
+        Self {
+            skipped: Some(RefCell::default()),
+            ..Self::fatal(client)
+        }
+    }
+
+    /// For a mirror, which would remove whatever was left out.
+    pub(crate) fn fatal(client: &'a Client) -> Self {
         Self {
             client,
             leaderless: RefCell::default(),
             refreshed: Cell::new(Instant::now()),
+            skipped: None,
         }
     }
 
+    /// Notes something that was left out.
+    pub(crate) fn note(&self, what: String) {
+        if let Some(skipped) = &self.skipped {
+            skipped.borrow_mut().insert(what);
+        }
+    }
+
+    pub(crate) fn skipped(&self) -> BTreeSet<String> {
+        self.skipped.clone().unwrap_or_default().into_inner()
+    }
+
     /// Returns whether a partition is to be skipped without waiting for it.
-    pub(super) async fn includes(&self, topic: &str, partition: u32) -> bool {
+    pub(crate) async fn includes(&self, topic: &str, partition: u32) -> bool {
         let key = (topic.to_owned(), partition);
         let is_listed = || self.leaderless.borrow().contains(&key);
         if is_listed() && self.refreshed.get().elapsed() >= REFRESH_AFTER {
@@ -40,7 +63,7 @@ impl<'a> Outage<'a> {
     }
 
     /// Looks up the partitions without a leader. Fails if the whole cluster is unavailable.
-    pub(super) async fn refresh(&self) -> Result<(), CallError> {
+    pub(crate) async fn refresh(&self) -> Result<(), CallError> {
         let topics = match self.client.admin().topics(true).await {
             Ok(list) => list.topics,
             Err(CallError::Refused { .. }) => Vec::new(),
@@ -58,7 +81,7 @@ impl<'a> Outage<'a> {
     }
 
     /// Sends a request that needs one partition. Returns `None` if that partition is unavailable.
-    pub(super) async fn read<T>(
+    pub(crate) async fn read<T>(
         &self,
         topic: &str,
         partition: u32,
@@ -71,12 +94,12 @@ impl<'a> Outage<'a> {
     }
 
     /// Turns the error of a request for unavailable data into `None`, if the cluster still responds.
-    pub(super) async fn tolerate<T>(
+    pub(crate) async fn tolerate<T>(
         &self,
         response: Result<T, CallError>,
     ) -> Result<Option<T>, CallError> {
         match response {
-            Err(error) if is_unavailable(&error) => {
+            Err(error) if self.skipped.is_some() && is_unavailable(&error) => {
                 self.refresh().await?;
                 say(&format!("[WARN] continuing after an error: {error}"));
                 Ok(None)
@@ -87,7 +110,7 @@ impl<'a> Outage<'a> {
 }
 
 /// Returns whether the brokers cannot serve the requested data, as opposed to rejecting the request.
-pub(super) fn is_unavailable(error: &CallError) -> bool {
+pub(crate) fn is_unavailable(error: &CallError) -> bool {
     matches!(error, CallError::Unavailable { .. })
         || matches!(
             error.problem_code(),

@@ -1,14 +1,19 @@
-//! Connecting to a bucket: its URL, the endpoint and the credentials.
+//! Connects to the storage of a repository: a directory, Amazon S3, Azure Blob Storage or Google Cloud
+//! Storage.
 
 use crate::exit::Failure;
 use bytes::Bytes;
 use clap::Args;
-use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
-use object_store::{Certificate, ClientOptions, ObjectStoreExt, RetryConfig};
+use object_store::aws::{AmazonS3Builder, Checksum};
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::local::LocalFileSystem;
+use object_store::{Certificate, ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig};
 use pubsub_core::amount;
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -20,13 +25,13 @@ const RETRIES_MAX: usize = 10_000;
 /// Pause before a request is repeated after `400 RequestTimeout`.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Options of the commands that use object storage.
+/// Options of the commands that read or write backups.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Object storage")]
+#[command(next_help_heading = "Storage")]
 pub(crate) struct StorageArgs {
-    /// URL of an S3-compatible server [default: the environment variable AWS_ENDPOINT_URL if it is set, otherwise Amazon S3]
+    /// URL of another server with the same API [default: for s3://, the environment variable AWS_ENDPOINT_URL if it is set]
     #[arg(long, value_name = "URL")]
-    pub(super) endpoint: Option<String>,
+    endpoint: Option<String>,
     /// A file with the encryption key: 32 bytes in Base64 [default: the environment variable PUBSUB_BACKUP_KEY if it is set,
     /// otherwise no encryption]
     #[arg(long, value_name = "FILE")]
@@ -36,16 +41,63 @@ pub(crate) struct StorageArgs {
     retry_for: Duration,
 }
 
-/// The S3 client of one bucket.
+/// The client of one directory or bucket.
 pub(super) struct Store {
-    pub(super) client: AmazonS3,
-    builder: AmazonS3Builder,
-    /// The client for uploads, once the server has demanded checksums.
-    checksummed: OnceCell<AmazonS3>,
+    pub(super) client: Box<dyn ObjectStore>,
+    pub(super) prefix: object_store::path::Path,
+    /// What to check if a request fails.
+    pub(super) advice: &'static str,
+    s3: Option<AmazonS3Builder>,
+    /// The client for uploads, once an S3 server has demanded checksums.
+    checksummed: OnceCell<Box<dyn ObjectStore>>,
     retry_for: Duration,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Service {
+    S3,
+    Azure,
+    Google,
+}
+
 impl Store {
+    pub(super) fn connect(location: &Path, args: &StorageArgs) -> Result<Self, Failure> {
+        let url = parse(location)?;
+        let mut s3 = None;
+        pubsub_client::crypto::install();
+        let (client, advice) = match &url {
+            None if args.endpoint.is_some() => {
+                return Err(Failure::usage("--endpoint does not apply to a directory"));
+            }
+            None => (
+                boxed(LocalFileSystem::new_with_prefix(location).map(|it| it.with_fsync(true))),
+                "check the directory's permissions and free space",
+            ),
+            Some((Service::S3, bucket, _)) => (
+                boxed(s3.insert(amazon(bucket, args)?).clone().build()),
+                "check the endpoint and its certificate (AWS_CA_BUNDLE), the bucket, the region (AWS_REGION) and the credentials",
+            ),
+            Some((Service::Azure, container, _)) => (
+                boxed(azure(container, args)?.build()),
+                "check the account (AZURE_STORAGE_ACCOUNT_NAME), the container and the credentials",
+            ),
+            Some((Service::Google, bucket, _)) => (
+                boxed(google(bucket, args)?.build()),
+                "check the bucket and the credentials (GOOGLE_APPLICATION_CREDENTIALS)",
+            ),
+        };
+        let unusable =
+            |error| Failure::usage(format!("can't use the storage: {error}")).hint(advice);
+        Ok(Self {
+            client: client.map_err(unusable)?,
+            prefix: url.map(|(.., prefix)| prefix).unwrap_or_default(),
+            advice,
+            s3,
+            checksummed: OnceCell::new(),
+            retry_for: args.retry_for,
+        })
+    }
+
     /// Repeats a request while it fails with `400 RequestTimeout`, with which S3 ends a transfer
     /// that stalled. `object_store` retries the other transient errors, but no status 400.
     pub(super) async fn retried<T, F: Future<Output = object_store::Result<T>>>(
@@ -78,15 +130,24 @@ impl Store {
                 .retried(|| client.put(path, content.clone().into()))
                 .await
             {
-                Err(error) if checksummed.is_none() && mentions(&error, "content-md5") => {
-                    let builder = self.builder.clone();
-                    let client = builder.with_checksum_algorithm(Checksum::SHA256).build()?;
+                Err(error)
+                    if let Some(s3) = self.s3.as_ref().filter(|_| checksummed.is_none())
+                        && mentions(&error, "content-md5") =>
+                {
+                    let client = s3.clone().with_checksum_algorithm(Checksum::SHA256);
+                    let client = boxed(client.build())?;
                     self.checksummed.get_or_init(|| client);
                 }
                 stored => return stored.map(drop),
             }
         }
     }
+}
+
+fn boxed(
+    built: object_store::Result<impl ObjectStore>,
+) -> object_store::Result<Box<dyn ObjectStore>> {
+    Ok(Box::new(built?))
 }
 
 /// Returns whether an error contains the lowercase `text`. `object_store` exposes the server's
@@ -102,11 +163,11 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "use a duration such as 12h or 30d".to_owned())
 }
 
-/// Returns the bucket and the prefix of an `s3://` URL, or `None` if `location` is a local
+/// Returns the service, the bucket and the prefix of a URL, or `None` if `location` is a local
 /// directory. Error messages omit the URL, because it may contain a password.
 pub(super) fn parse(
     location: &Path,
-) -> Result<Option<(String, object_store::path::Path)>, Failure> {
+) -> Result<Option<(Service, String, object_store::path::Path)>, Failure> {
     let text = location.to_string_lossy();
     let is_scheme = |scheme: &str| {
         scheme.starts_with(|first: char| first.is_ascii_alphabetic())
@@ -120,28 +181,95 @@ pub(super) fn parse(
     else {
         return Ok(None);
     };
-    let hint = "use a local directory, or s3://BUCKET/PREFIX";
-    if scheme != "s3" {
-        return Err(Failure::usage(format!("{scheme}:// URLs are not supported")).hint(hint));
-    }
+    let hint =
+        "use a local directory, s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX";
+    let service = match scheme {
+        "s3" => Service::S3,
+        "az" => Service::Azure,
+        "gs" => Service::Google,
+        _ => return Err(Failure::usage(format!("{scheme}:// URLs are not supported")).hint(hint)),
+    };
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
     let is_name = bucket.starts_with(|first: char| first.is_ascii_alphanumeric())
         && bucket
             .chars()
             .all(|one| one.is_ascii_alphanumeric() || "._-".contains(one));
     match object_store::path::Path::parse(prefix) {
-        Ok(prefix) if is_name => Ok(Some((bucket.to_owned(), prefix))),
-        _ => Err(Failure::usage("the s3:// URL has an invalid bucket name or prefix").hint(hint)),
+        Ok(prefix) if is_name => Ok(Some((service, bucket.to_owned(), prefix))),
+        _ => Err(Failure::usage("the URL has an invalid bucket name or prefix").hint(hint)),
     }
 }
 
-/// Creates the client for a bucket, from the options and the `AWS_` environment variables.
-pub(super) fn connect(bucket: &str, args: &StorageArgs) -> Result<Store, Failure> {
+/// Returns the environment variables with a prefix. They are trimmed, because a Kubernetes Secret that
+/// was created from a file ends with a line feed.
+fn variables(prefix: &str) -> BTreeMap<String, String> {
     let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
-        Some((name.into_string().ok()?, value.into_string().ok()?))
+        Some((name.into_string().ok()?, value.to_str()?.trim().to_owned()))
     };
-    let mut settings: BTreeMap<_, _> = std::env::vars_os().filter_map(text).collect();
-    settings.retain(|name, value| name.starts_with("AWS_") && !value.trim().is_empty());
+    let all = std::env::vars_os().filter_map(text);
+    all.filter(|(name, value)| name.starts_with(prefix) && !value.is_empty())
+        .collect()
+}
+
+/// Returns the variables that a builder knows.
+fn known<K: FromStr>(variables: BTreeMap<String, String>) -> impl Iterator<Item = (K, String)> {
+    let all = variables.into_iter();
+    all.filter_map(|(name, value)| Some((name.to_ascii_lowercase().parse().ok()?, value)))
+}
+
+fn client_options(endpoint: Option<&str>) -> Result<ClientOptions, Failure> {
+    let options = ClientOptions::new().with_timeout(REQUEST_TIMEOUT);
+    let Some(endpoint) = endpoint else {
+        return Ok(options);
+    };
+    let host = endpoint
+        .strip_prefix("https://")
+        .or_else(|| endpoint.strip_prefix("http://"));
+    let is_plain = |one: char| one.is_ascii_alphanumeric() || "._-:/[]".contains(one);
+    if !host.is_some_and(|host| !host.is_empty() && host.chars().all(is_plain)) {
+        return Err(Failure::usage(
+            "the endpoint must be an http:// or https:// URL without credentials",
+        ));
+    }
+    Ok(options.with_allow_http(endpoint.starts_with("http://")))
+}
+
+fn retries(args: &StorageArgs) -> RetryConfig {
+    RetryConfig {
+        max_retries: RETRIES_MAX,
+        retry_timeout: args.retry_for,
+        ..RetryConfig::default()
+    }
+}
+
+fn azure(container: &str, args: &StorageArgs) -> Result<MicrosoftAzureBuilder, Failure> {
+    let mut builder = MicrosoftAzureBuilder::new()
+        .with_client_options(client_options(args.endpoint.as_deref())?)
+        .with_retry(retries(args));
+    for (key, value) in known(variables("AZURE_")) {
+        builder = builder.with_config(key, value);
+    }
+    if let Some(endpoint) = &args.endpoint {
+        builder = builder.with_endpoint(endpoint.clone());
+    }
+    Ok(builder.with_container_name(container))
+}
+
+fn google(bucket: &str, args: &StorageArgs) -> Result<GoogleCloudStorageBuilder, Failure> {
+    let mut builder = GoogleCloudStorageBuilder::new()
+        .with_client_options(client_options(args.endpoint.as_deref())?)
+        .with_retry(retries(args));
+    for (key, value) in known(variables("GOOGLE_")) {
+        builder = builder.with_config(key, value);
+    }
+    if let Some(endpoint) = &args.endpoint {
+        builder = builder.with_base_url(endpoint);
+    }
+    Ok(builder.with_bucket_name(bucket))
+}
+
+fn amazon(bucket: &str, args: &StorageArgs) -> Result<AmazonS3Builder, Failure> {
+    let mut settings = variables("AWS_");
     add_profile(&mut settings)?;
     let specific = settings.remove("AWS_ENDPOINT_URL_S3");
     let endpoint = args
@@ -149,19 +277,7 @@ pub(super) fn connect(bucket: &str, args: &StorageArgs) -> Result<Store, Failure
         .clone()
         .or(specific)
         .or_else(|| settings.get("AWS_ENDPOINT_URL").cloned());
-    let mut options = ClientOptions::new().with_timeout(REQUEST_TIMEOUT);
-    if let Some(endpoint) = &endpoint {
-        let host = endpoint
-            .strip_prefix("https://")
-            .or_else(|| endpoint.strip_prefix("http://"));
-        let is_plain = |one: char| one.is_ascii_alphanumeric() || "._-:/[]".contains(one);
-        if !host.is_some_and(|host| !host.is_empty() && host.chars().all(is_plain)) {
-            return Err(Failure::usage(
-                "the S3 endpoint must be an http:// or https:// URL without credentials",
-            ));
-        }
-        options = options.with_allow_http(endpoint.starts_with("http://"));
-    }
+    let mut options = client_options(endpoint.as_deref())?;
     if let Some(file) = settings.get("AWS_CA_BUNDLE") {
         let unusable =
             |why: String| Failure::usage(format!("can't use {file} (AWS_CA_BUNDLE): {why}"));
@@ -174,37 +290,18 @@ pub(super) fn connect(bucket: &str, args: &StorageArgs) -> Result<Store, Failure
             .into_iter()
             .fold(options, ClientOptions::with_root_certificate);
     }
-    let retry = RetryConfig {
-        max_retries: RETRIES_MAX,
-        retry_timeout: args.retry_for,
-        ..RetryConfig::default()
-    };
     // Not every server has bulk deletion. `object_store` sends 20 single deletions at a time.
     let mut builder = AmazonS3Builder::new()
         .with_disable_bulk_delete(true)
         .with_client_options(options)
-        .with_retry(retry);
-    for (name, value) in &settings {
-        if let Ok(key) = name.to_ascii_lowercase().parse() {
-            // Trim the value, because a Kubernetes Secret that was created from a file ends with a
-            // line feed.
-            builder = builder.with_config(key, value.trim());
-        }
+        .with_retry(retries(args));
+    for (key, value) in known(settings) {
+        builder = builder.with_config(key, value);
     }
     if let Some(endpoint) = endpoint {
         builder = builder.with_endpoint(endpoint);
     }
-    pubsub_client::crypto::install();
-    let builder = builder.with_bucket_name(bucket);
-    let built = builder.clone().build();
-    let client =
-        built.map_err(|error| Failure::usage(format!("can't configure the S3 client: {error}")))?;
-    Ok(Store {
-        client,
-        builder,
-        checksummed: OnceCell::new(),
-        retry_for: args.retry_for,
-    })
+    Ok(builder.with_bucket_name(bucket))
 }
 
 /// Adds the access keys from the AWS shared credentials file to `settings`, because the
@@ -268,14 +365,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_s3_urls_name_buckets_and_paths_that_resemble_urls_are_directories() {
+    fn only_known_urls_name_buckets_and_paths_that_resemble_urls_are_directories() {
         let parsed = |text| {
-            parse(Path::new(text)).map(|it| it.map(|(bucket, prefix)| format!("{bucket} {prefix}")))
+            parse(Path::new(text))
+                .map(|it| it.map(|(_, bucket, prefix)| format!("{bucket} {prefix}")))
         };
         for (url, parts) in [
             ("s3://b", "b "),
-            ("s3://b/", "b "),
-            ("s3://b.c/x/y/", "b.c x/y"),
+            ("az://b/", "b "),
+            ("gs://b.c/x/y/", "b.c x/y"),
         ] {
             assert_eq!(parsed(url).unwrap().unwrap(), parts);
         }

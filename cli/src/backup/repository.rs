@@ -1,16 +1,13 @@
-//! The objects under one prefix of a bucket: manifests in `backups/`, checkpoints in `runs/` and
-//! chunks in `data/`.
+//! The objects in a directory or under one prefix of a bucket: manifests in `backups/`, checkpoints in
+//! `runs/` and chunks in `data/`.
 
 use super::encryption::{Key, OVERHEAD_BYTES, Undecrypted, decrypt};
-use super::format::{
-    FORMAT_CHUNKED, FORMAT_CHUNKED_EXTENDED, FORMAT_CHUNKED_LEVEL_11, FORMAT_CHUNKED_QUEUES,
-};
-use super::manifest::{Manifest, checksum};
-use super::s3::{self, StorageArgs, Store};
+use super::manifest::{Manifest, VERSION, checksum};
+use super::storage::{StorageArgs, Store};
 use crate::exit::Failure;
 use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
+use object_store::{ObjectMeta, ObjectStoreExt};
 use pubsub_client::certificate::with_advice;
 use pubsub_core::backup::chunks::Chunk;
 use serde::de::DeserializeOwned;
@@ -28,11 +25,13 @@ pub(crate) const RUNS: &str = "runs";
 /// `pubsub backup`.
 pub(crate) const DATA: &str = "data";
 
-/// A client for the backups that are stored under one key prefix of an S3 bucket.
-pub(crate) struct Bucket {
+/// The versions that releases have written into a repository.
+const VERSIONS: [u32; 4] = [3, 5, 7, VERSION];
+
+/// A place that holds backups.
+pub(crate) struct Repository {
     pub(crate) url: String,
     store: Store,
-    prefix: Path,
     key: Option<Key>,
     failed: Cell<bool>,
     damaged: Cell<bool>,
@@ -100,32 +99,20 @@ fn is_chunk(name: &str) -> bool {
         .is_some_and(|(run, number)| is_id(run) && number.parse::<u64>().is_ok())
 }
 
-impl Bucket {
-    /// Returns the bucket if `location` is an `s3://` URL, or `None` if it is a local directory.
-    pub(crate) fn at(
-        location: &std::path::Path,
-        args: &StorageArgs,
-    ) -> Result<Option<Self>, Failure> {
-        let Some((bucket, prefix)) = s3::parse(location)? else {
-            if args.endpoint.is_some() || args.key_file.is_some() {
-                return Err(Failure::usage(
-                    "--endpoint and --key-file apply only to s3:// URLs",
-                ));
-            }
-            return Ok(None);
-        };
-        let url = format!("s3://{bucket}/{prefix}")
-            .trim_end_matches('/')
-            .to_owned();
-        let key = Key::load(args.key_file.as_deref())?;
-        Ok(Some(Self {
-            url,
-            store: s3::connect(&bucket, args)?,
-            prefix,
-            key,
+impl Repository {
+    /// Opens a directory, which must exist, or a URL.
+    pub(crate) fn at(location: &std::path::Path, args: &StorageArgs) -> Result<Self, Failure> {
+        Ok(Self {
+            key: Key::load(args.key_file.as_deref())?,
+            store: Store::connect(location, args)?,
+            url: location.to_string_lossy().trim_end_matches('/').to_owned(),
             failed: Cell::new(false),
             damaged: Cell::new(false),
-        }))
+        })
+    }
+
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.key.is_some()
     }
 
     /// Returns whether a request has failed after all its retries. Callers should then stop,
@@ -146,7 +133,8 @@ impl Bucket {
     }
 
     fn path(&self, name: &str) -> Path {
-        self.prefix
+        self.store
+            .prefix
             .parts()
             .chain(name.split('/').map(Into::into))
             .collect()
@@ -167,8 +155,7 @@ impl Bucket {
             format!("{text}: {cause}")
         };
         let text = with_advice(text, error);
-        Failure::local(format!("can't {what} {}/{name}: {text}", self.url))
-            .hint("check the endpoint and its certificate (AWS_CA_BUNDLE), the bucket, the region (AWS_REGION) and the credentials")
+        Failure::local(format!("can't {what} {}/{name}: {text}", self.url)).hint(self.store.advice)
     }
 
     fn corrupt(&self, name: &str, why: &str) -> Unread {
@@ -236,7 +223,7 @@ impl Bucket {
             // that does not match the key is therefore corrupt.
             Undecrypted::Key(_) if name.starts_with(DATA) => self.corrupt(name, "it is not encrypted like its manifest"),
             Undecrypted::Key(why) => Unread::Other(Failure::local(format!("{}/{name} {why}", self.url)).hint(
-                "all backups below one prefix use the same key, or none: check --key-file and PUBSUB_BACKUP_KEY",
+                "all backups in one place use the same key, or none: check --key-file and PUBSUB_BACKUP_KEY",
             )),
         })
     }
@@ -308,12 +295,11 @@ impl Bucket {
         &self,
         folder: &str,
         id: &str,
-        version: u32,
         content: Box<RawValue>,
     ) -> Result<(), Failure> {
         let sha256 = &checksum(content.get().as_bytes());
         let text = serde_json::to_vec(&Document {
-            version,
+            version: VERSION,
             sha256,
             content: &content,
         });
@@ -335,14 +321,7 @@ impl Bucket {
             sha256,
             content,
         } = serde_json::from_slice(&text).map_err(invalid)?;
-        if ![
-            FORMAT_CHUNKED,
-            FORMAT_CHUNKED_EXTENDED,
-            FORMAT_CHUNKED_QUEUES,
-            FORMAT_CHUNKED_LEVEL_11,
-        ]
-        .contains(&version)
-        {
+        if !VERSIONS.contains(&version) {
             let text = format!(
                 "{}/{name} has format version {version}, which this program cannot read",
                 self.url
