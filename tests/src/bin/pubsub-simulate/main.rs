@@ -33,7 +33,10 @@ enum Command {
     /// Run many seeds
     Search(search::Search),
     /// Run the saved plans and a fixed sample of seeds
-    Sample,
+    Sample {
+        /// Run only the plans whose names contain one of these texts
+        filters: Vec<String>,
+    },
     /// Run the tests of a test program in the simulation
     Tests(process_tests::Tests),
     /// Run a plan in this process, and write its report
@@ -57,7 +60,7 @@ fn main() -> Result<ExitCode> {
             search::show(&format!("plan-{name}"), &Plan::load(&file)?, &options)?
         }
         Command::Search(search) => search.run()?,
-        Command::Sample => sample::run()?,
+        Command::Sample { filters } => sample::run(&filters)?,
         Command::Tests(tests) => tests.run()?,
         Command::Execute { plan, report, logs } => {
             let runtime = tokio::runtime::Builder::new_current_thread()

@@ -11,6 +11,7 @@ mod faults;
 mod followers;
 mod grants;
 mod groups;
+mod interruptions;
 mod jobs;
 mod lifecycle;
 mod logs;
@@ -104,6 +105,7 @@ pub(crate) fn scripts() -> Vec<(String, Plan)> {
     let standby = |forces_promotion| Setup {
         has_standby: true,
         forces_promotion,
+        has_small_parts: forces_promotion,
         ..Setup::default()
     };
     vec![

@@ -59,6 +59,14 @@ const SITUATIONS: &[&str] = &[
     "an SQS dead letter is received",
     "a mirror is promoted",
     "a mirror is promoted by force",
+    "a keyed publish is repeated after a restore",
+    "a delayed keyed publish is repeated after a restore",
+    "a keyed publish is repeated after a promotion",
+    "a delayed keyed publish is repeated after a promotion",
+    "the topic of a redriven job is deleted",
+    "a mirror's worker is killed between two parts",
+    "a standby's coordinator is killed between two parts",
+    "a restore is killed between two parts",
 ];
 
 /// The requests that the workload need not send, each list with its reason. `GET` routes are exempt.
@@ -121,7 +129,7 @@ const EXEMPT: &[(&str, &[&str])] = &[
 ];
 
 /// Rules that the core's simulator cannot test. Without each, a saved plan must fail with these words.
-const MUTANTS: [(&str, &str, &str); 3] = [
+const MUTANTS: [(&str, &str, &str); 5] = [
     (
         "LossesNotFollowed",
         "jobs-after-unclean-elections.jsonl",
@@ -137,6 +145,16 @@ const MUTANTS: [(&str, &str, &str); 3] = [
         "sqs-repeat-after-a-purge-and-new-volumes.jsonl",
         "has another id",
     ),
+    (
+        "PartsAppliedAtOnce",
+        "mirror-killed-between-parts.jsonl",
+        "a queue is applied in part",
+    ),
+    (
+        "PartsAppliedAtOnce",
+        "restore-killed-between-parts.jsonl",
+        "a queue is applied in part",
+    ),
 ];
 
 enum Kind {
@@ -146,8 +164,8 @@ enum Kind {
     Seed,
 }
 
-/// Returns whether every check passed.
-pub(crate) fn run() -> Result<bool> {
+/// Returns whether every check passed. With `filters`, those that need all plans are left out.
+pub(crate) fn run(filters: &[String]) -> Result<bool> {
     if let Some(reason) = obstacle() {
         println!("Using real processes without faults, because {reason}.");
     }
@@ -155,7 +173,9 @@ pub(crate) fn run() -> Result<bool> {
     let tally = Tally::default();
     let situations = Mutex::new(BTreeSet::new());
     let requests = Mutex::new(BTreeSet::new());
-    on_every_core(plans()?.into_iter(), |(kind, name, plan)| {
+    let is_wanted = |name: &str| filters.is_empty() || filters.iter().any(|it| name.contains(it));
+    let plans = plans()?.into_iter().filter(|(_, name, _)| is_wanted(name));
+    on_every_core(plans, |(kind, name, plan)| {
         let (report, steps) = trial::run(&plan, None)?;
         let has_failed = matches!(report.outcome, Outcome::Failed(_));
         tally.count(
@@ -177,7 +197,8 @@ pub(crate) fn run() -> Result<bool> {
         Ok(())
     })?;
 
-    let mutants = MUTANTS.into_iter().filter(|_| obstacle().is_none());
+    let mutants = MUTANTS.into_iter();
+    let mutants = mutants.filter(|(_, file, _)| obstacle().is_none() && is_wanted(file));
     on_every_core(mutants, |(rule, file, words)| {
         let plan = Plan::load(&saved_plans().join(file))?;
         let outcome = trial::run_without(Some(rule), &plan, None)?.0.outcome;
@@ -186,6 +207,10 @@ pub(crate) fn run() -> Result<bool> {
         tally.count(&name, (!is_found).then(|| describe(&outcome)));
         Ok(())
     })?;
+
+    if !filters.is_empty() {
+        return Ok(tally.finish());
+    }
 
     let situations = situations.into_inner().unwrap();
     let missed = SITUATIONS.iter().filter(|it| !situations.contains(**it));

@@ -74,6 +74,9 @@ pub(crate) fn show(name: &str, plan: &Plan, options: &Options) -> Result<bool> {
         logs.display()
     );
 
+    for situation in &report.situations {
+        println!("reached: {situation}");
+    }
     println!("{}", describe(&report.outcome));
     save_shrunk(name, plan, &report, options)?;
     println!("{name}: {}", report.hashes);

@@ -5,7 +5,7 @@ use super::caller::{NO_BODY, until};
 use super::operation::Protocol;
 use super::record::Sample;
 use super::run::{Run, TOPICS};
-use super::state::{Job, Position, REDRIVEN, number, position_of};
+use super::state::{Job, Position, REDRIVEN, Topic, number, position_of};
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -30,6 +30,49 @@ pub(super) struct Keyed {
     delay_ms: u64,
     /// The number of broker restarts in the run before this publish.
     restarts: usize,
+    /// Whether a mirror has copied the record, and so keeps the key even if the record is removed.
+    was_mirrored: bool,
+    /// Whether the topic was restored or promoted since the publish.
+    is_copied: bool,
+}
+
+impl Topic {
+    /// Returns whether a publish is still pending, or neither retention nor a purge has deleted it.
+    fn retains(&self, keyed: &Keyed) -> bool {
+        match &keyed.first {
+            [_, Value::String(id), _] => self.scheduled.contains_key(id),
+            [offset, ..] => number(offset).is_ok_and(|it| !self.is_deleted((keyed.partition, it))),
+        }
+    }
+
+    /// Returns whether a backup or a mirror would get the key of a publish now.
+    fn exports(&self, keyed: &Keyed) -> bool {
+        let is_removable = |offset| self.record((keyed.partition, offset)).removable;
+        self.retains(keyed) && !number(&keyed.first[0]).is_ok_and(is_removable)
+    }
+
+    fn retain_keys(&mut self, is_kept: impl Fn(&Self, &Keyed) -> bool) {
+        let mut all = std::mem::take(&mut self.keyed);
+        all.retain(|keyed| is_kept(self, keyed));
+        self.keyed = all;
+    }
+
+    /// Notes that the topic's mirror has caught up.
+    pub(super) fn note_mirrored_keys(&mut self) {
+        for index in 0..self.keyed.len() {
+            let is_exported = self.exports(&self.keyed[index]);
+            self.keyed[index].was_mirrored |= is_exported;
+        }
+    }
+
+    /// Forgets the keys that a restored or promoted topic may lack. The worker starts after the last
+    /// restore, so no key was mirrored before one.
+    pub(super) fn forget_uncopied_keys(&mut self) {
+        self.retain_keys(|topic, keyed| keyed.was_mirrored || topic.exports(keyed));
+        for keyed in &mut self.keyed {
+            keyed.is_copied = true;
+        }
+    }
 }
 
 fn result_of(response: &Value) -> [Value; 3] {
@@ -71,6 +114,8 @@ impl Run {
             first: Default::default(),
             delay_ms: if is_delayed { HOUR_MS } else { 0 },
             restarts: self.restarts,
+            was_mirrored: false,
+            is_copied: false,
         };
         let response = self.send_keyed(topic, &keyed, &keyed.body).await?;
         ensure!(
@@ -95,22 +140,22 @@ impl Run {
     pub(super) async fn repeat_keyed(&mut self, topic: usize) -> Result<()> {
         // A replica that copies a log does not learn the keys of records that are gone.
         if self.was_ever_disturbed {
-            let model = &mut self.topics[topic];
-            model.keyed.retain(|keyed| match &keyed.first {
-                [_, Value::String(id), _] => model.scheduled.contains_key(id),
-                [offset, ..] => {
-                    number(offset).is_ok_and(|it| it >= model.partitions[keyed.partition].start)
-                }
-            });
+            self.topics[topic].retain_keys(Topic::retains);
         }
 
         let model = &self.topics[topic];
         for keyed in &model.keyed {
             let repeat = self.send_keyed(topic, keyed, &keyed.body).await?;
             let found = repeat.json();
+            // A copy knows the id and the due time only from the pending record. During a fault, it
+            // may warn that it could not look for that.
+            let is_unchecked = !self.was_calm && repeat.text().contains("could not check");
+            let is_unknown =
+                keyed.is_copied && keyed.delay_ms > 0 && (is_unchecked || !model.retains(keyed));
             ensure!(
-                found["duplicate"] == true && result_of(&found) == keyed.first,
-                "{repeat}"
+                found["duplicate"] == true && (is_unknown || result_of(&found) == keyed.first),
+                "no duplicate of {:?}: {repeat}",
+                keyed.first
             );
             let elsewhere = Keyed {
                 key: keyed.key.clone(),
@@ -131,6 +176,22 @@ impl Run {
             .any(|keyed| keyed.restarts < self.restarts);
         self.reach("a keyed publish is repeated after a restart", has_restarted);
         self.check_scheduled(topic).await
+    }
+
+    /// Repeats the keyed publishes in a restored or promoted topic. The situations are for an
+    /// immediate and for a delayed one.
+    pub(super) async fn repeat_copied_keys(
+        &mut self,
+        topic: usize,
+        situations: [&'static str; 2],
+    ) -> Result<()> {
+        self.repeat_keyed(topic).await?;
+        for (situation, delay_ms) in situations.into_iter().zip([0, HOUR_MS]) {
+            let mut all = self.topics[topic].keyed.iter();
+            let is_reached = all.any(|keyed| keyed.delay_ms == delay_ms);
+            self.reach(situation, is_reached);
+        }
+        Ok(())
     }
 
     pub(super) async fn check_scheduled(&self, topic: usize) -> Result<()> {

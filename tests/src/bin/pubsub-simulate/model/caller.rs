@@ -398,6 +398,7 @@ fn environment(setup: &Setup) -> Vec<(String, String)> {
         ("PUBSUB_BALANCE", when(setup.is_balanced, "on")),
         ("PUBSUB_SCRUB_PERIOD", when(setup.scrubs_often, "5s")),
         ("PUBSUB_TEST_VOTE_WAIT_MS", when(setup.votes_early, "3000")),
+        ("PUBSUB_TEST_SMALL_PARTS", when(setup.has_small_parts, "1")),
         (
             "PUBSUB_STORAGE_KEY",
             when(setup.is_encrypted, &storage_key(0)),

@@ -1,7 +1,8 @@
 //! The random choices from which the workload's phrases are built.
 
 use super::faults::Fault;
-use super::operation::{Action, Ending, Membership, Operation, Protocol, Verdict, Victim};
+use super::interruptions::SCATTERED_JOBS;
+use super::operation::{Action, Ending, Membership, Moment, Operation, Protocol, Verdict, Victim};
 use super::plan::Setup;
 use super::record::{Headers, Key, Payload, Sample};
 use super::run::TOPICS;
@@ -295,6 +296,28 @@ impl Choices {
 
     pub(super) fn set_replication_factor(&mut self) -> Operation {
         self.with(|c| Action::SetReplicationFactor(c.rng.random_range(2..=c.setup.brokers.max(3))))
+    }
+
+    pub(super) fn interrupt_restore(&mut self) -> Operation {
+        self.with(|c| Action::InterruptRestore {
+            queue: c.queue,
+            moment: c.moment(),
+        })
+    }
+
+    pub(super) fn interrupt_mirror(&mut self) -> Operation {
+        self.with(|c| Action::InterruptMirror {
+            queue: c.queue,
+            moment: c.moment(),
+            kills_coordinator: c.rng.random_ratio(1, 3),
+        })
+    }
+
+    fn moment(&mut self) -> Moment {
+        Moment {
+            parts: self.rng.random_range(0..=SCATTERED_JOBS),
+            ms: self.magnitude(9).into(),
+        }
     }
 
     /// Returns a few phrases of the plan's clients, to run between two steps of a change.

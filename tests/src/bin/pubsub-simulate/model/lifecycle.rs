@@ -7,6 +7,7 @@ use super::record::{Headers, Key, Payload, Sample};
 use super::run::{Run, TOPICS};
 use super::settings::HUGE_BYTES_MAX;
 use super::state::{Position, Queue, Topic, is_redriven};
+use super::volumes::storage_key;
 use anyhow::{Context, Result, ensure};
 use pubsub_core::kafka::Api;
 use pubsub_tests::cluster::await_condition::scaled;
@@ -14,6 +15,7 @@ use pubsub_tests::kafka::request::Request;
 use pubsub_tests::kafka::transactions::Version;
 use serde_json::{Value, json};
 use std::time::Duration;
+use tempfile::TempDir;
 
 pub(super) const PARTITIONS_MAX: usize = 4;
 /// How long a backup runs before the transaction that it waits for is ended.
@@ -21,6 +23,22 @@ const TRANSACTION_ENDS_AFTER: Duration = Duration::from_secs(2);
 const TOPIC_ALREADY_EXISTS: i16 = 36;
 const INVALID_PARTITIONS: i16 = 37;
 pub(super) const POLICY_VIOLATION: i16 = 44;
+/// The number of the backups' key, which no rotation of storage keys reaches.
+const BACKUP_KEY: u8 = 200;
+
+/// A directory with one backup.
+pub(super) struct Backup {
+    _parent: TempDir,
+    /// The arguments that say where the backup is, and how to decrypt it.
+    location: Vec<String>,
+}
+
+impl Backup {
+    pub(super) fn arguments<'a>(&'a self, command: &'a str) -> Vec<&'a str> {
+        let location = self.location.iter().map(String::as_str);
+        [command].into_iter().chain(location).collect()
+    }
+}
 
 impl Run {
     pub(super) fn path(&self, topic: usize) -> String {
@@ -142,7 +160,8 @@ impl Run {
     }
 
     /// Deletes and recreates a topic. The new topic has no records, offsets, jobs or delayed
-    /// records. Its queues keep their settings and dead letters.
+    /// records. Its queues keep their settings and dead letters, and those of unfinished redriven
+    /// jobs are pending again.
     pub(super) async fn recreate(
         &mut self,
         topic: usize,
@@ -155,6 +174,10 @@ impl Run {
         self.delete(topic, protocol).await?;
         self.delayed.take_if(|(target, ..)| *target == topic);
         self.followers.forget(topic);
+        for queue in 0..2 {
+            let has_letters = self.topics[topic].queues[queue].give_back_letters();
+            self.reach("the topic of a redriven job is deleted", has_letters);
+        }
         let model = &mut self.topics[topic];
         model.queues.iter_mut().for_each(Queue::clear);
         *model = Topic {
@@ -487,13 +510,34 @@ impl Run {
     /// number.
     pub(super) async fn back_up_and_restore(&mut self) -> Result<()> {
         self.prepare_for_copy().await?;
-        let directory = tempfile::tempdir_in(self.caller.cluster.dir())?;
-        let backup = directory.path().join("backup").display().to_string();
+        let backup = self.back_up_and_delete().await?;
+        self.pubsub(&backup.arguments("restore")).await?;
+        self.check_restored().await
+    }
+
+    fn new_backup(&self) -> Result<Backup> {
+        let parent = tempfile::tempdir_in(self.caller.cluster.dir())?;
+        let [directory, key] = ["backup", "key"].map(|it| parent.path().join(it));
+        let mut location = vec![directory.display().to_string()];
+        // A cluster with encryption at rest refuses a backup without a key.
+        if self.setup.is_encrypted || self.storage_key > 0 {
+            std::fs::write(&key, storage_key(BACKUP_KEY))?;
+            location.push(format!("--key-file={}", key.display()));
+        }
+        Ok(Backup {
+            _parent: parent,
+            location,
+        })
+    }
+
+    pub(super) async fn back_up_and_delete(&mut self) -> Result<Backup> {
+        let backup = self.new_backup()?;
         let existing = self.existing_topics();
         let names = existing.iter().map(|it| self.topics[*it].name.clone());
         let queues = self.sqs_queues().into_iter().map(|it| it.name().to_owned());
         let names: Vec<String> = names.chain(queues).collect();
-        let mut arguments = vec!["backup", &backup, "--report"];
+        let mut arguments = backup.arguments("backup");
+        arguments.push("--report");
         arguments.extend(names.iter().flat_map(|name| ["--topic", name]));
         self.back_up(&arguments).await?;
         for topic in &existing {
@@ -519,14 +563,13 @@ impl Run {
             })
             .await?;
         }
-        self.pubsub(&["restore", &backup]).await?;
-        let manifest = std::fs::read(format!("{backup}/manifest.json"))?;
-        let manifest: serde_json::Value = serde_json::from_slice(&manifest)?;
-        let saves_growth = manifest["version"].as_u64() >= Some(6);
-        for topic in existing {
+        Ok(backup)
+    }
+
+    pub(super) async fn check_restored(&mut self) -> Result<()> {
+        for topic in self.existing_topics() {
             self.followers.forget(topic);
             self.await_metadata(topic).await?;
-            self.topics[topic].grown &= saves_growth;
             self.restored(topic);
         }
         self.commit_without(&[0, 1], false).await?;
@@ -536,6 +579,11 @@ impl Run {
             self.check_scheduled(topic).await?;
             self.check_dead_letters(topic, 0).await?;
             self.look_up(topic).await?;
+            let situations = [
+                "a keyed publish is repeated after a restore",
+                "a delayed keyed publish is repeated after a restore",
+            ];
+            self.repeat_copied_keys(topic, situations).await?;
         }
         self.read_all().await.context("after the restore")
     }
@@ -568,6 +616,7 @@ impl Run {
 
     fn restored(&mut self, topic: usize) {
         let model = &mut self.topics[topic];
+        model.forget_uncopied_keys();
         // A backup of a partition ends before the first record of the open transaction. Later
         // records are not restored, even if they do not belong to the transaction.
         for log in &mut model.partitions {
@@ -584,8 +633,6 @@ impl Run {
             .into_iter()
             .any(|position| model.record(position).origin == Protocol::Kafka);
         model.queues.iter_mut().for_each(Queue::return_in_flight);
-        // A backup does not contain idempotency keys, so the restored topic has forgotten them.
-        model.keyed.clear();
         let has_scheduled = !model.scheduled.is_empty();
         let has_redriven = model.queues.iter().any(|queue| !queue.redriven.is_empty());
         let has_open = model.queues.iter().any(Queue::has_waiting);

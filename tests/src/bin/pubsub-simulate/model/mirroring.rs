@@ -6,6 +6,7 @@ use super::operation::{Action, Ending, Operation, Protocol, Verdict};
 use super::record::{Headers, Key, Payload, Sample};
 use super::run::{Run, TOPICS};
 use super::sqs::{self, Step};
+use super::state::Topic;
 use super::transactions::Transaction;
 use anyhow::{Context, Result, ensure};
 use pubsub_tests::kafka::transactions::Version;
@@ -106,7 +107,10 @@ pub(super) fn unmirrored_count(operations: &[Operation]) -> usize {
     let last = operations.iter().rposition(|it| {
         matches!(
             it.action,
-            Action::Recreate { .. } | Action::BackUpAndRestore | Action::Sqs(_, Step::Recreate)
+            Action::Recreate { .. }
+                | Action::BackUpAndRestore
+                | Action::InterruptRestore { .. }
+                | Action::Sqs(_, Step::Recreate)
         )
     });
     last.map_or(0, |index| index + 1)
@@ -139,7 +143,7 @@ impl Run {
 
     /// Waits until the mirrors have a snapshot of the current state. An open transaction would
     /// delay that snapshot, and a rollback can stop a mirror, so nothing is awaited then.
-    pub(super) async fn await_mirror(&self) -> Result<()> {
+    pub(super) async fn await_mirror(&mut self) -> Result<()> {
         let is_copying =
             self.worker.is_some() && !self.is_rolled_back && !self.transaction.is_open();
         let Some(standby) = self.standby.as_ref().filter(|_| is_copying) else {
@@ -160,6 +164,7 @@ impl Run {
             })
             .await?;
         }
+        self.topics.iter_mut().for_each(Topic::note_mirrored_keys);
         Ok(())
     }
 
@@ -243,7 +248,7 @@ impl Run {
     }
 
     /// Checks that the state is unchanged, except that jobs that were in flight are delivered again
-    /// with the same attempt number, and that idempotency keys are forgotten.
+    /// with the same attempt number.
     async fn check_promoted(&mut self) -> Result<()> {
         self.granted.clear();
         self.authorize_sqs().await?;
@@ -253,7 +258,7 @@ impl Run {
         self.receipts.clear();
         self.sqs.forget_topics();
         for topic in self.existing_topics() {
-            self.topics[topic].keyed.clear();
+            self.topics[topic].forget_uncopied_keys();
             for queue in &mut self.topics[topic].queues {
                 queue.return_in_flight();
             }
@@ -272,6 +277,11 @@ impl Run {
             })
             .await?;
             self.check_dead_letters(topic, 1).await?;
+            let situations = [
+                "a keyed publish is repeated after a promotion",
+                "a delayed keyed publish is repeated after a promotion",
+            ];
+            self.repeat_copied_keys(topic, situations).await?;
         }
 
         // New records must continue at the offsets where the source ended.

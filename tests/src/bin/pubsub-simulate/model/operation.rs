@@ -59,6 +59,13 @@ pub(super) enum Victim {
     Standby,
 }
 
+/// When a copy is interrupted: `ms` after its target has received this many parts of queues.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Moment {
+    pub(super) parts: usize,
+    pub(super) ms: u64,
+}
+
 /// An action on topic 0 or 1, sent to broker `via`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Operation {
@@ -259,6 +266,18 @@ pub(super) enum Action {
         kill: bool,
     },
     BackUpAndRestore,
+    /// Gives the queue several parts, kills its restore, and repeats the restore.
+    InterruptRestore {
+        queue: usize,
+        moment: Moment,
+    },
+    /// Gives the queue several parts. While they are copied, kills the mirror's worker, or the
+    /// queue's coordinator in the standby cluster.
+    InterruptMirror {
+        queue: usize,
+        moment: Moment,
+        kills_coordinator: bool,
+    },
     /// Waits until the standby cluster has caught up, if the run has one.
     AwaitMirror,
     /// Kills `pubsub mirror run`.

@@ -37,6 +37,9 @@ pub(crate) struct Setup {
     /// Whether that promotion uses `--force`, unless the source was rolled back.
     pub(crate) forces_promotion: bool,
     pub(crate) has_sqs: bool,
+    /// Whether backups and mirrors copy each retry and each acknowledged range as a part of its own,
+    /// which takes 100 ms.
+    pub(crate) has_small_parts: bool,
 }
 
 impl Default for Setup {
@@ -58,6 +61,7 @@ impl Default for Setup {
             has_standby: false,
             forces_promotion: false,
             has_sqs: false,
+            has_small_parts: false,
         }
     }
 }

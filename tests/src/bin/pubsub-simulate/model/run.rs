@@ -306,6 +306,17 @@ impl Run {
             Action::Restart { kill } => self.restart(kill).await,
             Action::FailStart { failure, kill } => self.fail_start(failure, kill).await,
             Action::BackUpAndRestore => self.back_up_and_restore().await,
+            Action::InterruptRestore { queue, moment } => {
+                self.interrupt_restore((topic, queue), moment).await
+            }
+            Action::InterruptMirror {
+                queue,
+                moment,
+                kills_coordinator,
+            } => {
+                self.interrupt_mirror((topic, queue), moment, kills_coordinator)
+                    .await
+            }
             Action::AwaitMirror => self.await_mirror().await,
             Action::StopMirror => {
                 self.worker = None;

@@ -32,7 +32,7 @@ pub(super) struct Topic {
     pub(super) may_lack_tombstones: bool,
     /// Whether the topic has the partitioner of older releases instead of `murmur2`.
     pub(super) crc32c: bool,
-    /// Whether partitions were added since the topic was created or restored.
+    /// Whether partitions were added since the topic was created.
     pub(super) grown: bool,
     /// Whether an unclean election has cut a log.
     pub(super) has_lost_end: bool,
@@ -138,6 +138,24 @@ impl Queue {
                 self.set(position, Job::Waiting { next_attempt });
             }
         }
+    }
+
+    /// Makes the dead letters of unfinished redriven jobs pending again, as the deletion of the
+    /// queue's topic does. Returns whether there were any.
+    pub(super) fn give_back_letters(&mut self) -> bool {
+        let count = self.redriven.len();
+        for position in self.returned.keys() {
+            if self.jobs.get(position) != Some(&Job::Finished) {
+                self.redriven.remove(&(position.0 - REDRIVEN, position.1));
+            }
+        }
+
+        let has_changed = self.redriven.len() < count;
+        if has_changed {
+            // The queue then no longer recognizes the repeated dead letter of any failure.
+            self.redriven_jobs.clear();
+        }
+        has_changed
     }
 
     pub(super) fn clear(&mut self) {

@@ -644,13 +644,19 @@ fn roll_back(c: &mut Choices) -> Vec<Operation> {
 
 const BACKUPS: Feature = Feature {
     weight: 3,
-    enable: |c| c.disruptions.push(|c| c.on(Action::BackUpAndRestore)),
+    enable: |c| {
+        c.disruptions.push(|c| c.on(Action::BackUpAndRestore));
+        c.disruptions.push(Choices::interrupt_restore);
+    },
     phrases: &[|c| vec![c.publish(), c.disruption(), c.on(Action::BackUpAndRestore)]],
 };
 
 const MIRRORING: Feature = Feature {
     weight: 3,
-    enable: |c| c.setup.has_standby = true,
+    enable: |c| {
+        c.setup.has_standby = true;
+        c.disruptions.push(Choices::interrupt_mirror);
+    },
     phrases: &[
         |c| vec![c.on(Action::StartMirror), c.on(Action::AwaitMirror)],
         |c| vec![c.on(Action::AwaitMirror), c.on(Action::StopMirror)],
@@ -754,6 +760,8 @@ pub(crate) fn plan(seed: u64) -> Plan {
         is_encrypted: c.rng.random_ratio(1, 4),
         is_balanced: c.rng.random(),
         votes_early: !seed.is_multiple_of(8),
+        // The others copy small queues whole, as real clusters do.
+        has_small_parts: !seed.is_multiple_of(5),
         splits_packets: c.rng.random_ratio(1, 4),
         has_concurrent_clients: c.rng.random_ratio(1, 8),
         ..c.setup
@@ -868,7 +876,8 @@ fn cost(action: &Action, burdens: usize) -> usize {
         // The new volume may wait half a minute for its vote.
         Action::ReplaceVolume if burdens > 0 => 4,
         Action::ReplaceVolume => 1,
-        Action::LoseEnd { .. } => 2,
+        Action::LoseEnd { .. } | Action::InterruptMirror { .. } => 2,
+        Action::InterruptRestore { .. } => 1,
         _ => 0,
     }
 }
