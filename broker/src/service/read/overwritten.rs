@@ -274,7 +274,9 @@ async fn find_resume(
     let start = Start::Timestamp(written_ms.saturating_add(1));
     let first_new = find_offset(service, topic, partition, start).await?;
     // A reader that went back over compacted offsets would not be told of their expired tombstones.
-    let page = read(service, topic, (partition, first_new)).await?;
+    let cursor = Cursor::of_reader(topic.id, partition, first_new, -1);
+    let reading = Reading::of(service, topic, &SYSTEM);
+    let (page, ..) = reading.leased_page(cursor, Instant::now()).await?;
     let first_record = page.records().next().map_or(first_new, |it| it.offset);
     Ok(Some(first_record.min(log_end).min(next)))
 }
