@@ -22,12 +22,9 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
-/// Request header of an export of progress. With the value `true`, the entries include discarded
-/// dead letters and selectors, which clients of release 0.3.0 cannot parse. It is not a query
-/// parameter, because brokers of that release reject unknown parameters.
+/// Brokers of 0.5.0 export discarded dead letters and selectors only if this request header is `true`.
 pub const WITH_DISCARDED_HEADER: &str = "x-pubsub-with-discarded";
-/// Request header of an export of progress. With the value `true`, the entries include those with
-/// a [`Progress::part`] above 0, which clients of release 0.4.0 cannot parse.
+/// Brokers of 0.5.0 export a [`Progress::part`] above 0 only if this request header is `true`.
 pub const WITH_PARTS_HEADER: &str = "x-pubsub-with-parts";
 /// Request header of an export of records. With the value `true`, a batch is preceded by the
 /// receipts of its idempotency keys.

@@ -9,8 +9,8 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::HeaderValue;
 use pubsub_core::backup::{
-    CURSOR_MAX, DelayedImport, DelayedPage, LOG_START_HEADER, Marks, NEXT_OFFSET_HEADER, Progress,
-    ProgressPage, TransactionPage, WITH_DISCARDED_HEADER, WITH_KEYS_HEADER, WITH_PARTS_HEADER,
+    CURSOR_MAX, DelayedImport, DelayedPage, LOG_START_HEADER, NEXT_OFFSET_HEADER, Progress,
+    ProgressPage, TransactionPage, WITH_KEYS_HEADER,
 };
 use pubsub_core::ids::Offset;
 use pubsub_core::mirror::wire::{METADATA_VERSION_HEADER, Part};
@@ -146,10 +146,6 @@ pub(crate) async fn import_records(
     params(
         ("cursor" = Option<u64>, Query, minimum = 0, description = "To get the next page, pass the `next` \
             value from the previous response"),
-        ("X-Pubsub-With-Discarded" = Option<String>, Header, description = "With `true`, the entries include \
-            discarded dead letters"),
-        ("X-Pubsub-With-Parts" = Option<String>, Header, description = "With `true`, a large queue has \
-            several entries, and `redriven.failures` is included. Without those entries, a restore repeats jobs"),
     ),
     responses((status = 200, description = "One page", body = ProgressPage))
 )]
@@ -158,22 +154,9 @@ pub(crate) async fn export_progress(
     call: Whole,
 ) -> ServiceResult<Json<ProgressPage>> {
     require_version(&app, &call).await?;
-    let mut page = backup::progress::export(&app, &call.cx, cursor(&call)?).await?;
-
-    if !is_asked(&call, WITH_PARTS_HEADER) {
-        // A client that cannot parse redriven jobs must fail, because its backup would lose them.
-        page.progress
-            .retain(|entry| entry.part == 0 || entry.has_redriven_jobs());
-    }
-    if !is_asked(&call, WITH_DISCARDED_HEADER) {
-        for letters in page.progress.iter_mut().flat_map(|it| &mut it.redriven) {
-            letters.discarded = Marks::default();
-        }
-        for progress in &mut page.progress {
-            progress.selectors.clear();
-        }
-    }
-    Ok(Json(page))
+    backup::progress::export(&app, &call.cx, cursor(&call)?)
+        .await
+        .map(Json)
 }
 
 /// Imports the exported progress (committed offset and acknowledged jobs) of a group or consumer.

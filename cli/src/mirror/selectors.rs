@@ -33,15 +33,13 @@ struct Stored<'a> {
 }
 
 impl<'a> Selectors<'a> {
-    /// Returns the removals that the target refused, as version 0.4.0 does, by topic.
     pub(super) async fn copy(
         &self,
         wanted: &'a [(GroupId, WorkSettings)],
         current: &'a [(GroupId, WorkSettings)],
-    ) -> Result<BTreeMap<String, String>, Failure> {
+    ) -> Result<(), Failure> {
         let wanted = self.by_group(wanted);
         let mut kept = BTreeMap::new();
-        let mut refused = BTreeMap::new();
         for (group, ours) in self.by_group(current) {
             let mut theirs: Vec<_> = wanted.get(group).into_iter().flatten().collect();
             for own in ours {
@@ -50,18 +48,8 @@ impl<'a> Selectors<'a> {
                     .is_some_and(|it| can_grow(own.defaults, it.defaults));
                 if is_outdated && self.may_remove(group, &own).await? {
                     let edit = StateEdit::RemoveSelector(group.clone(), own.selector.clone());
-                    match self.target.apply(vec![own.link.change(edit)]).await {
-                        Ok(()) => continue,
-                        Err(failure) if failure.is_rejection() => {
-                            let reason = format!(
-                                "group {group} keeps the selector {}: {}",
-                                own.selector,
-                                failure.message()
-                            );
-                            refused.insert(own.link.name.to_string(), reason);
-                        }
-                        Err(failure) => return Err(failure),
-                    }
+                    self.target.apply(vec![own.link.change(edit)]).await?;
+                    continue;
                 }
                 theirs.retain(|it| it.selector != own.selector);
                 kept.insert((group, own.selector), own.defaults);
@@ -78,7 +66,7 @@ impl<'a> Selectors<'a> {
                 }
             }
         }
-        Ok(refused)
+        Ok(())
     }
 
     /// Returns the selectors that match a mirror, or topics that would become mirrors.

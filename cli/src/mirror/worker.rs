@@ -35,8 +35,7 @@ const REPORT_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// How long a reader counts as hidden before the source is asked again. That only delays a removal.
 const HIDDEN_RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How much later than in the source a mirror's job may be retried. Reading and applying the state
-/// of millions of jobs takes a part of that.
+/// How much later than in the source a mirror's job may be retried.
 const DELAY_TOLERANCE_MS: u64 = 60_000;
 
 /// Parses a duration such as `5s`.
@@ -387,13 +386,16 @@ impl<'a> Worker<'a> {
             return Err(Failure::local(reason).about(&format!("topic {topic}")));
         }
 
+        // Delays are relative, so they differ by the time that reading and applying them takes. A
+        // fixed tolerance would make a slow worker copy millions of jobs again in every round.
+        let reading_ms = u64::try_from(snapshot.read.elapsed().as_millis()).unwrap_or_default();
         let groups = Groups {
             target: self.target,
             links: &links,
             ends: &ends,
             read: snapshot.read,
             tolerance_ms: match session.goal {
-                Goal::Forever | Goal::Snapshot => DELAY_TOLERANCE_MS,
+                Goal::Forever | Goal::Snapshot => DELAY_TOLERANCE_MS + 3 * reading_ms,
                 Goal::FinalSnapshot => 0,
             },
             stages: plan.has_level_11,
@@ -408,8 +410,9 @@ impl<'a> Worker<'a> {
                 links: &links,
                 listing: OnceCell::new(),
             };
-            let refused = selectors.copy(&snapshot.groups.selectors, &current.selectors);
-            session.omissions.extend(refused.await?);
+            selectors
+                .copy(&snapshot.groups.selectors, &current.selectors)
+                .await?;
         }
 
         let mut delayed = std::mem::take(&mut session.delayed);

@@ -133,7 +133,7 @@ async fn replayed(service: &Service, partition: TopicPartition) -> ServiceResult
         image.topics.get(&id).map(|topic| topic.name.to_string())
     });
 
-    // While the cluster can still be rolled back, release 0.4.0 must be able to read its backups.
+    // A restore of the backup would otherwise need a higher feature level than this cluster has.
     if !image.has(Feature::RedrivenFailures) {
         all.retain(|entry| !entry.has_redriven_failures());
     }

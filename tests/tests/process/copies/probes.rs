@@ -2,7 +2,6 @@
 
 use super::kinds::{Fate, KINDS, Probe, Way};
 use anyhow::{Context, Result, ensure};
-use pubsub_core::backup::{WITH_DISCARDED_HEADER, WITH_PARTS_HEADER};
 use pubsub_core::kafka::Api;
 use pubsub_tests::cluster::{Cluster, Settings};
 use pubsub_tests::http::{Answer, Content, Http, items};
@@ -138,11 +137,8 @@ async fn export(site: &Site, path: &str) -> Result<Value> {
     let mut entries = Vec::new();
     let mut next = Some(0);
     while let Some(cursor) = next {
-        let headers = Content::default()
-            .with(WITH_DISCARDED_HEADER, "true")
-            .with(WITH_PARTS_HEADER, "true");
         let path = format!("{path}?cursor={cursor}");
-        let page = success(send(site, "GET", &path, headers).await?)?;
+        let page = success(send(site, "GET", &path, Content::default()).await?)?;
         entries.extend_from_slice(items(&page["progress"]));
         entries.extend_from_slice(items(&page["added"]));
         next = page["next"].as_u64();

@@ -115,20 +115,6 @@ async fn waiting_jobs_survive_a_kill_a_promotion_and_a_restore() {
     promote(&source, &target).await;
     check(&target, KEYS + 1).await;
 
-    // A client of an earlier release does not ask for the later parts, and could not parse them.
-    let mut next = json!(0);
-    while !next.is_null() {
-        let page = get(&target, &format!("/export/progress?cursor={next}"))
-            .await
-            .unwrap();
-        assert!(
-            items(&page["progress"])
-                .iter()
-                .all(|it| it["part"].is_null())
-        );
-        next = page["next"].clone();
-    }
-
     let dir = tempfile::TempDir::new().unwrap();
     let path = dir.path().to_str().unwrap();
     pubsub(&target, &["backup", path, "-q"]).await;

@@ -71,14 +71,14 @@ async fn a_discarded_dead_letter_is_redriven_only_if_selected_also_after_a_resto
     assert_eq!(queue.drain(3).await, [0, 1, 2]);
 }
 
-/// Returns the exported marks of the queue's dead letters. Each request has the headers of `content`.
-async fn exported_marks(queue: &Queue, content: impl Fn() -> Content) -> Value {
+/// Returns the exported marks of the queue's dead letters.
+async fn exported_marks(queue: &Queue) -> Value {
     // A page is refused while its coordinator trims the log.
     eventually("the progress is exported", WAIT_MAX, async || {
         let mut cursor = json!(0);
         while !cursor.is_null() {
             let url = format!("{}/export/progress?cursor={cursor}", queue.cluster.url(1));
-            let response = Http::new().send("GET", &url, content()).await?;
+            let response = Http::new().send("GET", &url, Content::default()).await?;
             ensure!(response.status == 200, "{response}");
 
             let mut page = response.json();
@@ -97,7 +97,7 @@ async fn exported_marks(queue: &Queue, content: impl Fn() -> Content) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_export_has_discarded_dead_letters_only_on_request() {
+async fn an_export_has_the_discarded_dead_letters() {
     let queue = failed(2).await;
     assert_eq!(redrive_one(&queue, 0).await, 1);
     let discard = format!("POST /groups/{}/discard", queue.group);
@@ -105,14 +105,8 @@ async fn an_export_has_discarded_dead_letters_only_on_request() {
     let second = json!({"topic": queue.topic.name, "dead_letters": letters});
     assert_eq!(queue.call(&discard, second).await["discarded"], 1);
 
-    let with_header = || Content::default().with("X-Pubsub-With-Discarded", "true");
-    let requested = exported_marks(&queue, with_header).await;
-    assert_eq!(requested["discarded"], json!([[1, 2, 1]]));
-
-    // Clients of release 0.3.0 reject the field, even if it is empty.
-    let plain = exported_marks(&queue, Content::default).await;
-    assert_eq!(plain.get("discarded"), None);
-    assert_eq!(plain["ranges"], requested["ranges"]);
+    let marks = exported_marks(&queue).await;
+    assert_eq!(marks["discarded"], json!([[1, 2, 1]]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

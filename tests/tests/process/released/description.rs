@@ -105,6 +105,8 @@ fn broken(then: &Value, now: &Value) -> Vec<String> {
     let gone = then
         .keys()
         .filter(|name| !now.contains_key(*name))
+        // These headers asked for what every response now has.
+        .filter(|name| !name.starts_with("GET /export/progress > header X-Pubsub-With-"))
         .map(|name| format!("{name}: is gone"));
     let required = now.iter().filter(|(name, required)| {
         // A newly required element breaks old clients only if it is part of a request, and its

@@ -6,7 +6,7 @@ use super::operation::{Ending, Moment, Verdict};
 use super::run::Run;
 use super::state::number;
 use anyhow::{Context, Result, ensure};
-use pubsub_core::backup::{Progress, ProgressPage, Span, WITH_DISCARDED_HEADER, WITH_PARTS_HEADER};
+use pubsub_core::backup::{Progress, ProgressPage, Span};
 use pubsub_core::group::coordinator::partition_of;
 use pubsub_core::ids::{GroupId, Offset, Reader};
 use pubsub_core::limits::GROUPS_TOPIC;
@@ -180,14 +180,11 @@ impl Run {
     }
 
     async fn export(&self, cluster: &Caller) -> Result<Vec<Progress>> {
-        let content = Content::default()
-            .with(WITH_PARTS_HEADER, "true")
-            .with(WITH_DISCARDED_HEADER, "true");
         let mut all = Vec::new();
         let mut next = Some(0);
         while let Some(cursor) = next {
             let operation = format!("GET /export/progress?cursor={cursor}");
-            let response = cluster.send_idempotent(self.via, &operation, content.clone());
+            let response = cluster.send_idempotent(self.via, &operation, Content::default());
             let response = response.await?;
             let page: ProgressPage =
                 serde_json::from_slice(&response.body).with_context(|| response.to_string())?;
