@@ -150,7 +150,7 @@ pub(crate) enum Command {
     /// Back up the topics, records and committed offsets of a running cluster
     #[command(after_help = crate::backup::EXAMPLES)]
     Backup(BackupArgs),
-    /// List, verify and prune the backups in object storage
+    /// List, verify and prune the backups in a directory or bucket
     #[command(subcommand)]
     Backups(BackupsCommand),
     /// Restore a backup into a cluster

@@ -165,11 +165,18 @@ fn prepare_directory(dir: &Path) -> Result<(), Failure> {
     let names = names().map_err(|error| files::at_path("use", dir, &error))?;
 
     let ours = [BACKUPS, RUNS, DATA, "lost+found"];
-    let is_ours = |name: &std::ffi::OsString| ours.iter().any(|own| name == own);
-    if dir.join(BACKUPS).is_dir() || names.iter().all(is_ours) {
+    let is_other = |name: &&std::ffi::OsString| {
+        !ours.iter().any(|own| name == own) && !name.as_encoded_bytes().starts_with(b".")
+    };
+    let other = names.iter().find(is_other);
+    let Some(other) = other.filter(|_| !dir.join(BACKUPS).is_dir()) else {
         return Ok(());
-    }
-    let text = format!("directory {} holds other files", dir.display());
+    };
+    let text = format!(
+        "directory {} holds other files, such as {}",
+        dir.display(),
+        other.display()
+    );
     Err(Failure::usage(text).hint("choose another directory"))
 }
 

@@ -32,6 +32,7 @@ use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
+use topics::Found;
 
 pub(crate) const EXAMPLES: &str = "\
 Examples:
@@ -126,9 +127,7 @@ struct Restored {
 #[derive(Clone, Copy)]
 struct Target<'a> {
     topic: &'a SavedTopic,
-    /// Whether the topic already exists and has an owner, such as the operator. The owner's
-    /// settings are kept.
-    owned: bool,
+    found: Found,
 }
 
 /// The state of one run of `pubsub restore`.
@@ -306,8 +305,14 @@ impl<'a> Restore<'a> {
         let mut restored_groups = BTreeSet::new();
         while let Some((target, groups, failed)) = finishing.next().await {
             if failed.is_empty() {
-                let lacking = absent.get(target.topic.name.as_str());
-                topics.push(outcome(*target, lacking.copied().unwrap_or(0)));
+                let name = target.topic.name.as_str();
+                let lacking = absent.get(name).copied().unwrap_or(0);
+                // In another topic, an earlier run has restored them.
+                if lacking > 0 && target.found.is_original {
+                    let text = format!("{lacking} deleted record(s) were not restored");
+                    failures.add(name, Failure::local(text));
+                }
+                topics.push(outcome(*target, lacking));
                 restored_groups.extend(groups.iter().map(|group| &group.group));
                 continue;
             }
@@ -399,7 +404,7 @@ impl<'a> Restore<'a> {
                 _ => topics::create(&self.client, topic, self.args.rf, holds_dead_letters).await,
             };
             match created {
-                Ok(owned) => targets.push(Target { topic, owned }),
+                Ok(found) => targets.push(Target { topic, found }),
                 Err(failure) => {
                     failures.add(&topic.name, failure);
                     self.can_continue().await.then_some(())?;
@@ -455,7 +460,7 @@ impl<'a> Restore<'a> {
     /// queue settings, delayed records, and the topic's remaining settings.
     async fn finish(
         &self,
-        Target { topic, owned }: Target<'a>,
+        Target { topic, found }: Target<'a>,
         groups: &[&SavedGroup],
         progress: &ProgressImport,
         namespaces: &Namespaces,
@@ -472,6 +477,14 @@ impl<'a> Restore<'a> {
                 .iter()
                 .any(|it| it.may_be_progress_of(&topic.name));
         let finished = async {
+            let mut kept_queues = BTreeSet::new();
+            if found.is_in_use {
+                say(&format!(
+                    "[WARN] topic {} is in use: it and its queues keep their settings",
+                    topic.name
+                ));
+                kept_queues = queues::existing(&admin, &topic.name, groups).await?;
+            }
             let is_copy = self.args.rename.is_some();
             progress.run(origin, topic, is_copy, &mut failures).await?;
             for group in groups {
@@ -482,6 +495,9 @@ impl<'a> Restore<'a> {
                 let restored = async {
                     if lacks_progress {
                         progress::commit_offsets(&admin, topic, group).await?;
+                    }
+                    if kept_queues.contains(name) {
+                        return Ok(());
                     }
                     // Apply the work queue settings only after the group's offsets are restored.
                     // The settings may make a group without offsets start at the latest offset,
@@ -502,8 +518,12 @@ impl<'a> Restore<'a> {
             // Import delayed records only after the regular records, because the brokers publish
             // overdue delayed records to the topic immediately. That must not happen while its
             // partitions are still being restored.
-            state::import_delayed(&backup, origin, topic).await?;
-            if owned {
+            if !found.is_original {
+                state::import_delayed(&backup, origin, topic).await?;
+            }
+            if found.is_in_use {
+                Ok(())
+            } else if found.is_owned {
                 topics::add_retention_groups(&admin, topic).await
             } else {
                 topics::bound(&admin, topic, namespaces.owner_of(topic)).await
@@ -516,12 +536,12 @@ impl<'a> Restore<'a> {
     }
 }
 
-fn outcome(Target { topic, .. }: Target<'_>, absent: u64) -> RestoredTopic {
+fn outcome(Target { topic, found }: Target<'_>, absent: u64) -> RestoredTopic {
     RestoredTopic {
         topic: topic.name.clone(),
         partitions: topic.partitions,
         records: topic.records().saturating_sub(absent),
-        delayed_records: topic.delayed_records,
+        delayed_records: topic.delayed_records.filter(|_| !found.is_original),
     }
 }
 

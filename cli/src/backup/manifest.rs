@@ -91,7 +91,7 @@ pub(crate) struct Stored<'a> {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SavedTopic {
     pub(crate) name: String,
-    pub(super) id: TopicId,
+    pub(crate) id: TopicId,
     pub(crate) partitions: u32,
     /// Whether the topic has gained partitions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -69,6 +69,10 @@ impl Store {
             None if args.endpoint.is_some() => {
                 return Err(Failure::usage("--endpoint does not apply to a directory"));
             }
+            None if !location.is_dir() => {
+                let text = format!("there is no directory {}", location.display());
+                return Err(Failure::usage(text));
+            }
             None => (
                 boxed(LocalFileSystem::new_with_prefix(location).map(|it| it.with_fsync(true))),
                 "check the directory's permissions and free space",
@@ -175,12 +179,14 @@ pub(super) fn parse(
                 .chars()
                 .all(|one| one.is_ascii_alphanumeric() || "+.-".contains(one))
     };
+    // With one slash, the URL is mistyped. A directory of that name would not outlive a pod.
     let Some((scheme, rest)) = text
-        .split_once("://")
+        .split_once(":/")
         .filter(|(scheme, _)| is_scheme(scheme))
     else {
         return Ok(None);
     };
+    let rest = rest.strip_prefix('/').unwrap_or_default();
     let hint =
         "use a local directory, s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX";
     let service = match scheme {

@@ -3,13 +3,34 @@
 //! Dead letters are written with the grants of whoever chose their topic. That principal is restored
 //! too, because revoking its grants would otherwise no longer stop the dead letters.
 
-use crate::backup::{Failures, Manifest};
+use crate::backup::{Failures, Manifest, SavedGroup};
 use crate::signals::say;
 use pubsub_client::admin::Admin;
 use pubsub_client::transport::CallError;
 use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::work::WorkSettings;
+use std::collections::BTreeSet;
+
+/// Returns the groups that already have a queue on the topic.
+pub(super) async fn existing<'a>(
+    admin: &Admin,
+    topic: &str,
+    groups: &[&'a SavedGroup],
+) -> Result<BTreeSet<&'a str>, CallError> {
+    let mut names = BTreeSet::new();
+    for group in groups.iter().filter(|it| !it.work.is_empty()) {
+        let name = group.group.as_str();
+        let work = match admin.group_status(name).await {
+            Err(error) if error.problem_code() == Some(ProblemCode::GroupNotFound) => continue,
+            status => status?.work,
+        };
+        if work.iter().any(|it| it.topic == topic) {
+            names.insert(name);
+        }
+    }
+    Ok(names)
+}
 
 /// Stores the groups' selectors. The restored queues keep their own settings, and every topic
 /// without a committed offset starts at its beginning.

@@ -9,19 +9,56 @@ use pubsub_client::backup::Backup;
 use pubsub_client::transport::CallError;
 use pubsub_core::control::image::TopicConfig;
 use pubsub_core::control::kafka_settings::without_field;
+use pubsub_core::ids::Offset;
 use pubsub_core::wire::admin::{TopicCreation, TopicDescription, TopicPatch};
 use pubsub_core::wire::error::ProblemCode;
 use serde_json::Value;
 
+/// What a topic was before this run of the restore.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Found {
+    /// Whether it has an owner, such as the operator, whose settings it keeps.
+    pub(super) is_owned: bool,
+    /// Whether it is the very topic that was saved. It then knows better than the backup which
+    /// delayed records are still pending.
+    pub(super) is_original: bool,
+    /// Whether it is the original or has newer records, which its saved settings could delete.
+    pub(super) is_in_use: bool,
+}
+
+impl Found {
+    async fn of(
+        client: &Client,
+        saved: &SavedTopic,
+        found: &TopicDescription,
+    ) -> Result<Self, Failure> {
+        let backup = Backup::new(client);
+        let mut is_original = found.id == saved.id;
+        let mut newer = 0;
+        for log in &saved.logs {
+            let state = backup.export(&saved.name, log.partition, Offset::MAX);
+            let end = state.await?.log_end;
+            // A log is shorter if its volumes were rolled back.
+            is_original &= end >= log.end;
+            newer += end.saturating_sub(log.end);
+        }
+        Ok(Self {
+            is_owned: found.config.owner.is_some(),
+            is_original,
+            // The delayed records of an interrupted restore may have been delivered.
+            is_in_use: is_original || newer > saved.delayed_records.unwrap_or(0),
+        })
+    }
+}
+
 /// Creates a topic unless it already exists. Leaves out limits such as retention, because they
-/// could reject or immediately delete restored records. Returns true if the topic already exists
-/// and has an owner, such as the Kubernetes operator.
+/// could reject or immediately delete restored records.
 pub(super) async fn create(
     client: &Client,
     topic: &SavedTopic,
     rf: Option<u32>,
     holds_dead_letters: bool,
-) -> Result<bool, Failure> {
+) -> Result<Found, Failure> {
     let admin = client.admin();
     match admin.topic(&topic.name).await {
         Ok(found) => {
@@ -30,7 +67,7 @@ pub(super) async fn create(
                 replicate_as_saved(client, topic, &found.config).await?;
             }
             declare_growth(&admin, topic).await?;
-            return Ok(found.config.owner.is_some());
+            return Found::of(client, topic, &found).await;
         }
         Err(error) if error.problem_code() == Some(ProblemCode::TopicNotFound) => {}
         Err(error) => return Err(error.into()),
@@ -51,7 +88,9 @@ pub(super) async fn create(
                     .patch_topic(&topic.name, &change, &Guard::default())
                     .await?;
             }
-            declare_growth(&admin, topic).await.map(|()| false)
+            declare_growth(&admin, topic)
+                .await
+                .map(|()| Found::default())
         }
         Err(error) => {
             let few = error.problem_code() == Some(ProblemCode::TooFewBrokers);
@@ -186,15 +225,12 @@ fn layout(topic: &SavedTopic, found: &TopicConfig) -> TopicPatch {
         .with_value_format(has_other_format.then(|| saved.value_format()))
 }
 
-/// Returns whether each partition ends at offset 0. An empty import has its leader check that.
+/// Returns whether each partition ends at offset 0.
 async fn is_unused(client: &Client, topic: &str, partitions: u32) -> Result<bool, Failure> {
     let backup = Backup::new(client);
     for partition in 0..partitions {
-        match backup.import(topic, partition, 0..0, &[]).await {
-            Err(error) if error.problem_code() == Some(ProblemCode::UnexpectedEnd) => {
-                return Ok(false);
-            }
-            probed => probed?,
+        if backup.export(topic, partition, Offset::MAX).await?.log_end > 0 {
+            return Ok(false);
         }
     }
     Ok(true)

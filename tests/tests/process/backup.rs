@@ -6,6 +6,7 @@ mod bucket;
 mod errors;
 mod exact;
 mod flags;
+mod in_use;
 mod owned;
 mod queues;
 mod retention;

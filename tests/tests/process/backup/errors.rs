@@ -274,6 +274,9 @@ async fn a_url_is_refused_and_creates_no_directory() {
         let refused =
             output(command(&cluster.url(1), &[name, "ftp://b/x"]).current_dir(dir.path())).await;
         assert!(failed(&refused, 2).contains("ftp:// URLs are not supported"));
+        let mistyped =
+            output(command(&cluster.url(1), &[name, "s3:/b/x"]).current_dir(dir.path())).await;
+        assert!(failed(&mistyped, 2).contains("invalid bucket name"));
     }
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
 }
