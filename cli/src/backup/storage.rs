@@ -385,6 +385,7 @@ mod tests {
         }
         for url in [
             "s3://",
+            "s3:/b/x",
             "s3://u:p@b/x",
             "s3://b/../x",
             "s3://b/x//y",
@@ -393,13 +394,7 @@ mod tests {
         ] {
             assert!(parsed(url).is_err(), "{url}");
         }
-        for path in [
-            "backup",
-            "monday-12:30",
-            "./s3://b",
-            "s3:/b/x",
-            "/mnt/a://b",
-        ] {
+        for path in ["backup", "monday-12:30", "./s3://b", "/mnt/a://b"] {
             assert_eq!(parsed(path).unwrap(), None, "{path}");
         }
     }
