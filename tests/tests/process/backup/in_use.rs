@@ -57,6 +57,7 @@ async fn a_topic_in_use_keeps_its_settings_and_gets_no_cancelled_record_back() {
     run(&cluster, &format!("restore {dir} --topic mails --as other")).await;
     assert_eq!(retention_ms(&cluster, "other").await, 30 * DAY_MS);
 
+    let dir = format!("{dir}-of-other");
     run(&cluster, &format!("backup {dir} --topic other")).await;
     run(&cluster, "topic purge other --yes").await;
     let purged = failed(&pubsub(&cluster, &["restore", &dir]).await, 1);
