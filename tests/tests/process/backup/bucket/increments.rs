@@ -1,7 +1,7 @@
 //! Incremental backups: what a second backup uploads, and that it is correct after any change to a
 //! partition since the first.
 
-use super::{WAIT_MAX, World, call, delayed, done, records};
+use super::{WAIT_MAX, World, call, delayed, failed, records};
 use crate::backup::{pubsub, request};
 use anyhow::ensure;
 use pubsub_tests::cluster::await_condition::eventually;
@@ -47,9 +47,7 @@ async fn only_new_records_are_uploaded_also_after_trimming_and_recreating() {
         json!({"retention_bytes": null}),
     )
     .await;
-    let restored = world.attempt("restore URL").await;
-    done(&restored);
-    let warnings = String::from_utf8_lossy(&restored.stderr);
+    let warnings = failed(&world.attempt("restore URL").await, 1);
     assert!(
         warnings.contains("partition 0: the records before offset 2 were deleted"),
         "{warnings}"
