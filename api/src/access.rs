@@ -271,6 +271,9 @@ impl fmt::Display for Identity {
             Self::Token(sha256) => write!(f, "the token {}…", sha256.get(..8).unwrap_or_default()),
             Self::User(user) => write!(f, "user {}", user.name),
             Self::Scram(user) => write!(f, "SCRAM user {}", user.name),
+            Self::Certificate(holder) if holder.names.is_empty() => {
+                f.write_str("a certificate without a subject or a URI name")
+            }
             Self::Certificate(holder) => write!(f, "certificate {}", holder.names.join(" / ")),
         }
     }

@@ -5,6 +5,8 @@ use pubsub_core::access::Identity;
 use pubsub_core::feature::Feature;
 
 pub(super) const EXPIRED: &str = "the client certificate has expired: connect with a renewed one";
+pub(super) const NAMELESS: &str = "grants do not match DNS names, so issue the certificate with a \
+    subject such as CN=shop, or with a URI name";
 
 /// A certificate that a TLS handshake has verified.
 pub(crate) struct ClientCertificate {

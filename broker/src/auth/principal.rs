@@ -1,6 +1,6 @@
 //! Authorization checks for a principal, and the messages of denials.
 
-use super::{Credential, Denied, Principal, Via, end_user};
+use super::{Credential, Denied, Principal, Via, certificate, end_user};
 use pubsub_core::access::{Action, Identity, Permission, Rights, What, quoted};
 use std::sync::Arc;
 use std::time::Duration;
@@ -391,9 +391,10 @@ fn grant_for(subject: &Identity, what: What<'_>, allow: &str) -> String {
         Identity::Token(sha256) => format!("tokens [{{sha256: {sha256}}}]"),
         Identity::User(user) => format!("users [{}] (or userGroups)", user.name),
         Identity::Scram(user) => format!("scramUsers [{}]", user.name),
-        Identity::Certificate(holder) if !holder.names.is_empty() => {
-            format!("certificates [{:?}]", holder.names[0])
-        }
+        Identity::Certificate(holder) => match holder.names.first() {
+            Some(name) => format!("certificates [{name:?}]"),
+            None => return certificate::NAMELESS.to_owned(),
+        },
         _ => return "nobody may".to_owned(),
     };
     let names = match what {

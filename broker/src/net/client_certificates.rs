@@ -3,6 +3,11 @@
 //! rustls rejects certificates of X.509 version 1, which OpenSSL before 3.2 issues unless it is given
 //! an extension. Many Kafka keystores hold one, so this module verifies those itself.
 
+mod refusal;
+mod subject;
+
+pub(super) use refusal::log_refusal;
+
 use crate::auth::ClientCertificate;
 use anyhow::Context;
 use der::{Any, Decode, Encode};
@@ -21,14 +26,15 @@ use rustls::{
     SignatureScheme,
 };
 use std::sync::Arc;
-use x509_cert::attr::AttributeTypeAndValue;
+use subject::as_in_kafka;
+use x509_cert::Version;
+use x509_cert::certificate::{CertificateInner, Raw};
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{NameConstraints, SubjectAltName};
-use x509_cert::name::Name;
-use x509_cert::{Certificate, Version};
 
-/// The attribute types that Java writes by name. It encodes the others, such as an email address.
-const JAVA_ATTRIBUTES: [&str; 9] = ["CN", "L", "ST", "O", "OU", "C", "STREET", "DC", "UID"];
+/// The default profile rejects serial numbers of more than 20 bytes, which rustls, OpenSSL and Java
+/// accept.
+type Certificate = CertificateInner<Raw>;
 
 /// Accepts clients without a certificate, and those whose certificate is from a trusted CA.
 #[derive(Debug)]
@@ -83,16 +89,24 @@ impl Verifier {
             .to_der()
             .map_err(|_| CertificateError::BadEncoding)?;
         let signature = certificate.signature().raw_bytes();
+        let signature_algorithm_id = algorithm_id(content.signature())?;
         let mut algorithms = self.algorithms.all.to_vec();
-        algorithms.retain(|it| is_encoded_as(content.signature(), &it.signature_alg_id()));
-        let is_issuer = |authority: &Certificate| {
-            authority.tbs_certificate().subject() == content.issuer()
-                && has_signed(authority, &algorithms, &message, signature)
-        };
-        if !self.authorities.iter().any(is_issuer) {
-            return Err(CertificateError::UnknownIssuer);
+        algorithms.retain(|it| *it.signature_alg_id() == *signature_algorithm_id);
+        if algorithms.is_empty() {
+            return Err(CertificateError::UnsupportedSignatureAlgorithmContext {
+                signature_algorithm_id,
+                supported_algorithms: Vec::new(),
+            });
         }
-        Ok(())
+
+        // A renewed CA may have the name of its predecessor.
+        let mut outcome = Err(CertificateError::UnknownIssuer);
+        for authority in &self.authorities {
+            if authority.tbs_certificate().subject() == content.issuer() {
+                outcome = outcome.or_else(|_| verify(authority, &algorithms, &message, signature));
+            }
+        }
+        outcome
     }
 }
 
@@ -133,14 +147,11 @@ impl ClientCertVerifier for Verifier {
         presented: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let certificate = parse(presented)?;
-        let is_valid = self.algorithms.mapping.iter().any(|(scheme, algorithms)| {
-            *scheme == signed.scheme
-                && has_signed(&certificate, algorithms, message, signed.signature())
-        });
-        if !is_valid {
-            return Err(CertificateError::BadSignature.into());
-        }
+        let mut schemes = self.algorithms.mapping.iter();
+        let (_, algorithms) = schemes
+            .find(|(scheme, _)| *scheme == signed.scheme)
+            .ok_or(CertificateError::BadSignature)?;
+        verify(&parse(presented)?, algorithms, message, signed.signature())?;
         Ok(HandshakeSignatureValid::assertion())
     }
 
@@ -179,55 +190,38 @@ pub(super) fn describe(verified: &CertificateDer<'_>) -> Option<ClientCertificat
     })
 }
 
-/// Formats a subject as Java does, and so as Kafka's ACLs name it.
-fn as_in_kafka(subject: &Name) -> Option<String> {
-    let mut parts = Vec::new();
-    for part in subject.iter_rdn() {
-        let attributes: Option<Vec<_>> = part.iter().map(attribute_as_in_kafka).collect();
-        parts.push(attributes?.join("+"));
-    }
-    parts.reverse();
-    Some(parts.join(","))
-}
-
-fn attribute_as_in_kafka(attribute: &AttributeTypeAndValue) -> Option<String> {
-    let text = attribute.to_string();
-    let (kind, value) = text.split_once('=')?;
-    if JAVA_ATTRIBUTES.contains(&kind) {
-        // Only a leading `#` is escaped already.
-        let value = value
-            .strip_prefix('\\')
-            .filter(|it| it.starts_with('#'))
-            .unwrap_or(value);
-        let value = value.replace('#', r"\#").replace('=', r"\=");
-        return Some(format!("{kind}={value}"));
-    }
-
-    let encoded = attribute.value.to_der().ok()?;
-    let digits = data_encoding::HEXLOWER.encode(&encoded);
-    Some(format!("{}=#{digits}", attribute.oid))
-}
-
 fn parse(presented: &CertificateDer<'_>) -> Result<Certificate, CertificateError> {
     Certificate::from_der(presented).map_err(|_| CertificateError::BadEncoding)
 }
 
-/// Returns whether the key of `signer` has signed a message with one of the algorithms.
-fn has_signed(
+/// Verifies that the key of `signer` has signed a message with one of the algorithms.
+fn verify(
     signer: &Certificate,
     algorithms: &[&dyn SignatureVerificationAlgorithm],
     message: &[u8],
     signature: &[u8],
-) -> bool {
+) -> Result<(), CertificateError> {
     let info = signer.tbs_certificate().subject_public_key_info();
-    let key = info.subject_public_key.raw_bytes();
-    algorithms.iter().any(|algorithm| {
-        is_encoded_as(&info.algorithm, &algorithm.public_key_alg_id())
-            && algorithm.verify_signature(key, message, signature).is_ok()
-    })
+    let public_key_algorithm_id = algorithm_id(&info.algorithm)?;
+    let algorithm = algorithms
+        .iter()
+        .find(|it| *it.public_key_alg_id() == *public_key_algorithm_id);
+    let Some(algorithm) = algorithm else {
+        return Err(
+            CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext {
+                signature_algorithm_id: Vec::new(),
+                public_key_algorithm_id,
+            },
+        );
+    };
+
+    algorithm
+        .verify_signature(info.subject_public_key.raw_bytes(), message, signature)
+        .map_err(|_| CertificateError::BadSignature)
 }
 
 /// rustls identifies an algorithm by its encoding, without the outer tag and length.
-fn is_encoded_as(algorithm: &x509_cert::AlgorithmIdentifier, id: &[u8]) -> bool {
-    Any::encode_from(algorithm).is_ok_and(|encoded| encoded.value() == id)
+fn algorithm_id(algorithm: &x509_cert::AlgorithmIdentifier) -> Result<Vec<u8>, CertificateError> {
+    let encoded = Any::encode_from(algorithm).map_err(|_| CertificateError::BadEncoding)?;
+    Ok(encoded.value().to_vec())
 }

@@ -1,6 +1,7 @@
 //! Accepts connections on a listener, and serves HTTP/1.1 and HTTP/2 on them.
 
 use crate::auth::Via;
+use crate::net::client_certificates::log_refusal;
 use crate::net::connection::Connection;
 use crate::net::descriptors::{Admission, Admitted, Port};
 use crate::net::tls::{Encryption, Socket};
@@ -232,8 +233,8 @@ pub(crate) async fn greet(
 
 fn log_handshake(error: &std::io::Error, from: SocketAddr) {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-    if let Some(rustls::Error::InvalidCertificate(reason)) = cause {
-        tracing::info!(from = %from.ip(), %reason, "a client certificate was refused");
+    if let Some(rustls::Error::InvalidCertificate(refusal)) = cause {
+        log_refusal(refusal, from.ip().to_canonical());
     } else {
         tracing::debug!(%error, "a TLS handshake failed");
     }

@@ -29,8 +29,8 @@ class Authority:
         (directory / "index").touch()
         self.openssl("req -x509 -newkey rsa:2048 -nodes -keyout ca.key -out ca.crt -subj /CN=clients")
 
-    def openssl(self, command):
-        subprocess.run(["openssl", *command.split()], cwd=self.directory, check=True, capture_output=True)
+    def openssl(self, command, *more):
+        subprocess.run(["openssl", *command.split(), *more], cwd=self.directory, check=True, capture_output=True)
 
     def issue(self, name, alternative=None, seconds=3_600, subject=None):
         """Return the path of NAME.crt, NAME.key and NAME.p12 without a suffix. The default subject is CN=NAME,O=Shop.
@@ -46,4 +46,18 @@ class Authority:
             options += " -extfile extensions"
         self.openssl(f"ca -batch -notext -config ca.cnf -cert ca.crt -keyfile ca.key -in request -out {name}.crt {options}")
         self.openssl(f"pkcs12 -export -in {name}.crt -inkey {name}.key -out {name}.p12 -passout pass:secret")
+        return self.directory / name
+
+    def sign(self, name, subject="/CN=shop", strings="utf8only", extension=None, options=""):
+        """Like `issue`, but keeps the subject as it is, and writes no keystore.
+
+        `strings` is OpenSSL's `string_mask`, which selects the types of the subject's values.
+        """
+        (self.directory / "request.cnf").write_text(f"[req]\ndistinguished_name = dn\nstring_mask = {strings}\n[dn]\n")
+        key = f"-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {name}.key"
+        self.openssl(f"req -config request.cnf {key} -out request -utf8 -subj", subject)
+        if extension:
+            (self.directory / "extensions").write_text(f"{extension}\n")
+            options += " -extfile extensions"
+        self.openssl(f"x509 -req -CA ca.crt -CAkey ca.key -in request -out {name}.crt {options}")
         return self.directory / name

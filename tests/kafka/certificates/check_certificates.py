@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import itertools
 import json
+import re
+import ssl
 import subprocess
 from contextlib import closing, contextmanager
 
@@ -16,6 +19,12 @@ from test_scram import SECRET
 #: Enough for three clients to start on a busy machine, in seconds.
 SHORT_LIFE = 25
 KINDS = [None, "URI:spiffe://shop.test/any"]
+EXTENSION = "basicConstraints = CA:FALSE"
+BMP_STRING, T61_STRING = "MASK:0x800", "MASK:0x4"
+#: OpenSSL before 3.1 uses the longest salt by default.
+PSS = "-sigopt rsa_padding_mode:pss -sigopt rsa_pss_saltlen:"
+#: A broker logs each reason for a refusal once per address, so each test takes a new one.
+ADDRESSES = (f"127.0.1.{number}" for number in itertools.count(1))
 
 
 class Secured(Cluster):
@@ -38,6 +47,16 @@ class Secured(Cluster):
     def curl(self, holder, path, *more):
         files = ["--cacert", self.authority.certificate, "--cert", f"{holder}.crt", "--key", f"{holder}.key"]
         return ["curl", "-sSN", "--noproxy", "*", *files, *more, self.url(1).replace("http:", "https:") + path]
+
+    def refuse(self, holder, address):
+        """Expect a handshake to fail, and return all lines about the client's address."""
+        command = self.curl(holder, "/session", "--interface", address)
+        assert subprocess.run(command, capture_output=True, check=False).returncode != 0
+        return eventually("the refusal is logged", lambda: self.refusals(address) or None)
+
+    def refusals(self, address):
+        lines = (self.directory / "broker-1.log").read_text().splitlines()
+        return [line for line in lines if "certificate was refused" in line and re.search(rf"{address}\b", line)]
 
 
 @pytest.fixture(scope="module")
@@ -120,6 +139,84 @@ def test_a_grant_takes_the_principal_of_a_kafka_acl(cluster):
     holder = cluster.authority.issue("odd", subject="/O=#a=b#,c/CN=*.shop.test/emailAddress=ops@shop.test")
     cluster.grant("odd", subprocess.check_output([*JAVA, "Principal", f"{holder}.crt"], text=True))
     assert b'"value":"one"' in subprocess.check_output(cluster.curl(holder, "/topics/orders/records?from=0"))
+
+
+@pytest.mark.parametrize(
+    ("strings", "subject"),
+    [
+        (BMP_STRING, "/O=Müller, Söhne/CN=店"),
+        (T61_STRING, "/O=Müller/CN=shop_1/emailAddress=ops@shop.test"),
+        # UTF-8 that a tool has mistaken for Latin-1.
+        (T61_STRING, "/CN=" + "Straße".encode().decode("latin-1")),
+        ("utf8only", "/O=  padded  /CN=#1"),
+        (BMP_STRING, "/C=DE/ST=a/L=b/street=c/DC=d/title=e/OU=f+UID=g+CN=long"),
+    ],
+    ids=["bmp", "t61", "t61-utf8", "spaces", "every-type"],
+)
+def test_a_subject_has_the_same_name_as_in_kafka(cluster, strings, subject):
+    holder = cluster.authority.sign("encoded", subject, strings)
+    principal = subprocess.check_output([JAVA[0], "-Dstdout.encoding=UTF-8", *JAVA[1:], "Principal", f"{holder}.crt"])
+    cluster.grant("encoded", principal.decode())
+    assert b'"value":"one"' in subprocess.check_output(cluster.curl(holder, "/topics/orders/records?from=0"))
+
+
+def test_a_subject_cannot_break_a_line(cluster):
+    holder = cluster.authority.sign("broken", "/CN=a\nb", BMP_STRING)
+    refusal = json.loads(subprocess.check_output(cluster.curl(holder, "/topics/orders/records")))
+    assert r"CN=a\0ab" in refusal["detail"]
+
+
+def test_a_certificate_with_only_dns_names_is_told_what_it_lacks(cluster):
+    holder = cluster.authority.sign("nameless", "/", extension="subjectAltName = critical, DNS:shop.test")
+    refusal = json.loads(subprocess.check_output(cluster.curl(holder, "/topics/orders/records")))
+    assert refusal["detail"].startswith("a certificate without a subject or a URI name may not")
+    assert "issue the certificate with a subject" in refusal["detail"]
+
+
+@pytest.mark.parametrize("extension", [None, EXTENSION], ids=["plain", "extended"])
+@pytest.mark.parametrize("options", ["-set_serial 0x" + "7f" * 32, PSS + "digest"], ids=["long-serial", "pss"])
+def test_an_unusual_certificate_is_accepted(cluster, options, extension):
+    holder = cluster.authority.sign("unusual", extension=extension, options=options)
+    for version in ["1.2", "1.3"]:
+        assert b"CN=shop" in subprocess.check_output(cluster.curl(holder, "/session", "--tls-max", version))
+
+
+@pytest.mark.parametrize(
+    ("settings", "reason"),
+    [
+        ({"options": PSS + "max"}, "rsa_pss_saltlen:digest"),
+        ({"options": PSS + "max", "extension": EXTENSION}, "rsa_pss_saltlen:digest"),
+        ({"extension": "certificatePolicies = critical, 1.2.3.4"}, "critical extension, such as certificatePolicies"),
+        ({"extension": "basicConstraints = CA:TRUE"}, "marked as a CA"),
+        ({"extension": "extendedKeyUsage = serverAuth"}, "lacks clientAuth"),
+    ],
+    ids=["pss-plain", "pss-extended", "policies", "ca", "server"],
+)
+def test_the_reason_for_a_refusal_is_logged(cluster, settings, reason):
+    holder = cluster.authority.sign("refused", **settings)
+    [line] = cluster.refuse(holder, next(ADDRESSES))
+    assert reason in line
+
+
+def test_the_reason_is_logged_for_a_name_in_universal_string(cluster):
+    # OpenSSL writes no such name. Breaking the signature does no harm, because parsing comes first.
+    holder = cluster.authority.sign("universal")
+    file = holder.with_suffix(".crt")
+    encoded = ssl.PEM_cert_to_DER_cert(file.read_text()).replace(b"\x0c\x04shop", b"\x1c\x04\0\0\0s")
+    file.write_text(ssl.DER_cert_to_PEM_cert(encoded))
+
+    [line] = cluster.refuse(holder, next(ADDRESSES))
+    assert "UniversalString" in line
+
+
+def test_a_client_that_retries_is_logged_once(cluster):
+    holder = cluster.authority.issue("retrying", seconds=-60)
+    address = next(ADDRESSES)
+    for _ in range(3):
+        cluster.refuse(holder, address)
+
+    cluster.refuse(holder, next(ADDRESSES))
+    assert len(cluster.refusals(address)) == 1
 
 
 def test_a_grant_takes_a_subject_with_an_email_address(cluster):
