@@ -1,6 +1,11 @@
 //! The rules of topics that are Amazon SQS queues. Such a queue is the work queue of the group with
 //! the topic's name.
 
+pub mod moves;
+mod origin;
+
+pub use origin::{ORIGIN_HEADER, Origin};
+
 use crate::control::image::{StoredConfig, TopicEntry};
 use crate::group::work::SettingsChange;
 use crate::group::work::dead_letters::DeadLetterMode;
@@ -8,9 +13,6 @@ use crate::ids::{GroupId, TopicName};
 use crate::limits::WORK_IN_FLIGHT_MAX;
 use crate::wire::formats::ValueFormat;
 use crate::wire::sqs::is_fifo;
-
-/// The refusal of a change that was based on an outdated setting `sqs`.
-pub const CHANGED_MEANWHILE: &str = "the queue was changed meanwhile";
 
 /// Returns the group of a topic's SQS consumers, if the topic is an SQS queue.
 pub fn group_of(topic: &TopicEntry) -> Option<GroupId> {

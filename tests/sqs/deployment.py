@@ -108,8 +108,9 @@ class Key:
 class Deployment:
     """`key` and `sqs` may use every queue."""
 
-    def __init__(self, brokers: int = 1) -> None:
-        self.cluster = Cluster(brokers, auth="on", PUBSUB_SQS="true", PUBSUB_SQS_SECRET="sqs-secret-for-tests-only")
+    def __init__(self, brokers: int = 1, **settings: str) -> None:
+        settings |= {"PUBSUB_SQS": "true", "PUBSUB_SQS_SECRET": "sqs-secret-for-tests-only"}
+        self.cluster = Cluster(brokers, auth="on", **settings)
         self.balancer = Balancer(self.cluster.urls)
         self.url = self.balancer.url
         self.key = self.new_key("grant", "everything", *EVERYTHING)
@@ -178,9 +179,16 @@ def error_of(call, **parameters: object) -> str | None:
     return None
 
 
+def arn_of(queue: str) -> str:
+    return f"arn:aws:sqs:{REGION}:000000000000:{queue}"
+
+
 def redrive_policy(target: str, receives: int) -> str:
-    arn = f"arn:aws:sqs:{REGION}:000000000000:{target}"
-    return json.dumps({"deadLetterTargetArn": arn, "maxReceiveCount": receives})
+    return json.dumps({"deadLetterTargetArn": arn_of(target), "maxReceiveCount": receives})
+
+
+def bodies(messages: list[dict]) -> list[str]:
+    return [message["Body"] for message in messages]
 
 
 def receive(sqs, url: str, count: int, **options: object) -> list[dict]:

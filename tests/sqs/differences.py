@@ -16,7 +16,7 @@ def numbered(batch: dict) -> dict:
     return {**batch, "Successful": [{**entry, "SequenceNumber": "…"} for entry in batch["Successful"]]}
 
 
-#: Here moto departs from botocore's model or from AWS's documentation.
+#: Here moto departs from botocore's model, from AWS's documentation or from what clients expect.
 MOTO_IS_WRONG: dict[str, dict[str, object]] = {
     "creation": {
         "suffix without fifo": "InvalidParameterValue",
@@ -44,6 +44,7 @@ MOTO_IS_WRONG: dict[str, dict[str, object]] = {
         "no number": "InvalidParameterValue",
         "no text": "InvalidParameterValue",
     },
+    "visibility": {"old handle": "InvalidParameterValue"},
     "batches": {
         "change_message_visibility_batch: empty": "EmptyBatchRequest",
         "change_message_visibility_batch: same ids": "BatchEntryIdsNotDistinct",
@@ -63,7 +64,6 @@ MOTO_IS_WRONG: dict[str, dict[str, object]] = {
 #: Neither source says what SQS returns here.
 UNSPECIFIED: dict[str, dict[str, object]] = {
     "tags": {"untagged": {}, "no keys": "MissingParameter"},
-    "visibility": {"old handle": "MessageNotInflight"},
     "fifo": {"duplicate has the same id": True},
     "dead_letters": {"missing target": "InvalidParameterValue", "fifo source": "InvalidParameterValue"},
 }
@@ -78,8 +78,7 @@ INTENDED: dict[str, dict[str, object]] = {
         "set KmsMasterKeyId": "InvalidAttributeValue",
     },
     "delays": {"purge again": {}},
-    "fifo": {"two of one group": lambda found: {"Messages": found["Messages"][:1]}},
-    "unsupported": dict.fromkeys(["add", "remove", "start", "list", "cancel"], "UnsupportedOperation"),
+    "permissions": dict.fromkeys(["add", "remove"], "UnsupportedOperation"),
 }
 
 

@@ -10,7 +10,7 @@ from botocore.exceptions import ClientError
 from deployment import receive
 
 #: These differ between any two runs, so only their presence is compared.
-VARYING = re.compile(r"MessageId|ReceiptHandle|SequenceNumber|SenderId|NextToken|TaskHandle|.*Timestamp")
+VARYING = re.compile(r"MessageId|ReceiptHandle|SequenceNumber|SenderId|NextToken|.*Timestamp")
 TEXT = {"DataType": "String", "StringValue": "text"}
 ATTRIBUTES = {
     "a.text": {"DataType": "String", "StringValue": "größe 🙂"},
@@ -359,15 +359,14 @@ def missing_queue(it: Observer) -> None:
         "list_dead_letter_source_queues": {},
         "purge_queue": {},
         "delete_queue": {},
+        "add_permission": {"Label": "a", "AWSAccountIds": ["111111111111"], "Actions": ["SendMessage"]},
+        "remove_permission": {"Label": "a"},
     }.items():
         it.see(action, action, url, **parameters)
 
 
 @scenario
-def unsupported(it: Observer) -> None:
+def permissions(it: Observer) -> None:
     url = it.queue()
     it.see("add", "add_permission", url, Label="a", AWSAccountIds=["111111111111"], Actions=["SendMessage"])
     it.see("remove", "remove_permission", url, Label="a")
-    it.see("start", "start_message_move_task", SourceArn=it.arn(url))
-    it.see("list", "list_message_move_tasks", SourceArn=it.arn(url))
-    it.see("cancel", "cancel_message_move_task", TaskHandle="a")

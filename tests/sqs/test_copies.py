@@ -54,6 +54,7 @@ def test_queues_keep_their_attributes_messages_and_keys(move: Callable[..., None
         old.sqs.change_message_visibility(QueueUrl="jobs", ReceiptHandle=handles["failed"], VisibilityTimeout=0)
         receive(old.sqs, "jobs", 1, VisibilityTimeout=0)
         receive(old.sqs, "failed", 1, VisibilityTimeout=0)
+        receive(old.sqs, "orders.fifo", 2, VisibilityTimeout=0)
         before = describe(old.sqs)
 
         # Both clusters have the same SQS secret, so a grant for the token is enough.
@@ -66,6 +67,9 @@ def test_queues_keep_their_attributes_messages_and_keys(move: Callable[..., None
         assert {it["Body"]: it["MessageId"] for it in messages} == {it: ids[it] for it in ids if it != "deleted"}
         assert [it["Body"] for it in receive(sqs, "orders.fifo", 1)] == ["first"]
         assert "Messages" not in sqs.receive_message(QueueUrl="orders.fifo")
+
+        sqs.send_message(QueueUrl="orders.fifo", MessageBody="second", MessageGroupId="a")
+        assert new.counts("orders.fifo") == [1, 1, 0], "the duplicate is recognized"
 
         # The redrive policy still works.
         receive(sqs, "jobs", 2, VisibilityTimeout=0)

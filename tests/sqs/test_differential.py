@@ -40,5 +40,6 @@ def test_results_and_errors_are_those_of_moto(name: str, site: Deployment, moto:
 
 def test_the_scenarios_call_every_action(site: Deployment) -> None:
     source = inspect.getsource(scenarios)
-    actions = map(xform_name, site.sqs.meta.service_model.operation_names)
+    # moto has no move tasks, so test_moves.py covers those.
+    actions = [xform_name(it) for it in site.sqs.meta.service_model.operation_names if "MoveTask" not in it]
     assert [action for action in actions if f'"{action}"' not in source] == []

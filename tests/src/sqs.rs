@@ -74,7 +74,8 @@ impl Key {
 pub fn error_of(response: &Answer) -> String {
     let body = response.json();
     let name = body["__type"].as_str().unwrap_or_default();
-    name.trim_start_matches("com.amazonaws.sqs#").to_owned()
+    let (_, name) = name.split_once('#').unwrap_or_default();
+    name.trim_end_matches("Exception").to_owned()
 }
 
 /// Returns a hash in the form in which grants list tokens.

@@ -159,7 +159,9 @@ impl From<StoredConfig> for TopicConfig {
         if let Some(schema) = &config.schema {
             reserve(SCHEMA_ENTRY, false, schema.as_str());
         }
-        if let Some(queue) = &config.sqs {
+        if let Some(mut queue) = config.sqs.clone() {
+            // A task belongs to this cluster, and a copy of the settings must not bring it along.
+            queue.move_tasks.clear();
             reserve(SQS_ENTRY, false, &queue.to_json());
         }
         described

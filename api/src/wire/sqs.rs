@@ -12,6 +12,14 @@ pub const DELAY_SECONDS: RangeInclusive<u32> = 0..=900;
 pub const WAIT_SECONDS: RangeInclusive<u32> = 0..=20;
 /// The valid limits on a message's size, in bytes. The largest is the default.
 pub const MESSAGE_BYTES: RangeInclusive<u32> = 1_024..=1 << 20;
+/// The valid values of `KmsDataKeyReusePeriodSeconds`.
+pub const KEY_REUSE_SECONDS: RangeInclusive<u32> = 60..=86_400;
+/// The most source queues that a `RedriveAllowPolicy` can name.
+pub const REDRIVE_SOURCES_MAX: usize = 10;
+/// The number of move tasks that a queue remembers.
+pub const MOVE_TASKS_MAX: usize = 10;
+/// The longest ARN. This limit is Pubsub's, because every broker keeps the ARNs in memory.
+pub const ARN_BYTES_MAX: usize = 512;
 const TAGS_MAX: usize = 50;
 const TAG_NAME_CHARS: RangeInclusive<usize> = 1..=128;
 const TAG_VALUE_CHARS_MAX: usize = 256;
@@ -43,6 +51,23 @@ pub struct SqsQueue {
     /// Whether the `FifoThroughputLimit` is `perMessageGroupId`. Brokers have neither limit.
     #[serde(skip_serializing_if = "is_default")]
     pub throughput_per_group: bool,
+    /// The `deadLetterTargetArn` of the `RedrivePolicy`, if it was set with another region or account than the queue's own.
+    #[serde(skip_serializing_if = "is_default")]
+    pub dead_letter_arn: Option<String>,
+    /// `RedriveAllowPolicy`: which queues SQS clients may give this one as their dead-letter queue.
+    #[serde(skip_serializing_if = "is_default")]
+    pub redrive_allow_policy: Option<SqsRedriveAllowPolicy>,
+    /// Whether `SqsManagedSseEnabled` was set to `false` while the brokers encrypt. They still encrypt this queue.
+    #[serde(skip_serializing_if = "is_default")]
+    pub reports_unencrypted: bool,
+    /// `KmsDataKeyReusePeriodSeconds`, which has no effect.
+    #[serde(skip_serializing_if = "is_default")]
+    pub key_reuse_seconds: Option<u32>,
+    /// The latest move tasks, newest first. Only brokers see them: descriptions and backups leave them out.
+    #[serde(skip_serializing_if = "is_default")]
+    #[cfg_attr(feature = "openapi", schema(ignore))]
+    #[doc(hidden)]
+    pub move_tasks: Vec<MoveTask>,
     /// At most 50 tags.
     #[serde(skip_serializing_if = "is_default")]
     pub tags: BTreeMap<String, String>,
@@ -74,6 +99,64 @@ pub struct SqsPending {
     pub dead_letter_topic: String,
 }
 
+/// Which queues may have a queue as their dead-letter queue.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct SqsRedriveAllowPolicy {
+    /// At most 10 queues. If omitted, all queues may.
+    #[serde(skip_serializing_if = "is_default")]
+    pub sources: Option<Vec<SqsSource>>,
+}
+
+/// A queue that a `RedriveAllowPolicy` names.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct SqsSource {
+    /// The ARN, as it was set.
+    pub arn: String,
+    /// The queue's topic.
+    pub topic: String,
+}
+
+/// A task that moves the messages out of a dead-letter queue.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[doc(hidden)]
+#[non_exhaustive]
+pub struct MoveTask {
+    pub id: uuid::Uuid,
+    /// The broker that runs the task, and the epoch of its process.
+    pub runner: (u32, u64),
+    pub status: MoveStatus,
+    pub started_ms: i64,
+    /// The ARN as it was given. Without one, each message returns to the queue in which it failed.
+    #[serde(skip_serializing_if = "is_default")]
+    pub destination_arn: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub messages_per_second: Option<u32>,
+    pub to_move: u64,
+    pub moved: u64,
+    /// The code of the error that made it fail.
+    #[serde(skip_serializing_if = "is_default")]
+    pub failure: Option<String>,
+}
+
+/// The state of a [`MoveTask`], by its name in SQS.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
+#[doc(hidden)]
+pub enum MoveStatus {
+    #[default]
+    Running,
+    Cancelling,
+    Cancelled,
+    Completed,
+    Failed,
+}
+
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
@@ -98,6 +181,11 @@ impl SqsQueue {
                 WAIT_SECONDS,
             ),
             ("max_message_bytes", self.max_message_bytes, MESSAGE_BYTES),
+            (
+                "key_reuse_seconds",
+                self.key_reuse_seconds,
+                KEY_REUSE_SECONDS,
+            ),
         ];
         for (field, number, valid) in numbers {
             if number.is_some_and(|number| !valid.contains(&number)) {
@@ -113,6 +201,12 @@ impl SqsQueue {
             return Some("only a queue whose name ends in .fifo deduplicates".to_owned());
         }
 
+        if !self.is_bounded() {
+            return Some(format!(
+                "a queue can allow {REDRIVE_SOURCES_MAX} source queues, and an ARN can have {ARN_BYTES_MAX} bytes"
+            ));
+        }
+
         let is_valid = |(name, value): (&String, &String)| {
             TAG_NAME_CHARS.contains(&name.chars().count())
                 && value.chars().count() <= TAG_VALUE_CHARS_MAX
@@ -123,6 +217,36 @@ impl SqsQueue {
                 TAG_NAME_CHARS.end()
             )
         })
+    }
+
+    fn is_bounded(&self) -> bool {
+        let policy = self.redrive_allow_policy.as_ref();
+        let sources = policy
+            .and_then(|it| it.sources.as_deref())
+            .unwrap_or_default();
+        let of_sources = sources.iter().flat_map(|it| [&it.arn, &it.topic]);
+        let of_tasks = self
+            .move_tasks
+            .iter()
+            .flat_map(|it| [&it.destination_arn, &it.failure]);
+        let mut texts = of_tasks
+            .flatten()
+            .chain(of_sources)
+            .chain(&self.dead_letter_arn);
+
+        sources.len() <= REDRIVE_SOURCES_MAX
+            && self.move_tasks.len() <= MOVE_TASKS_MAX
+            && texts.all(|text| text.len() <= ARN_BYTES_MAX)
+    }
+
+    /// Returns whether the setting has a field that brokers before 0.6.0 refuse.
+    #[doc(hidden)]
+    pub fn is_extended(&self) -> bool {
+        self.dead_letter_arn.is_some()
+            || self.redrive_allow_policy.is_some()
+            || self.reports_unencrypted
+            || self.key_reuse_seconds.is_some()
+            || !self.move_tasks.is_empty()
     }
 
     /// Returns the setting as JSON text.

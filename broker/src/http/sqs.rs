@@ -6,6 +6,9 @@ mod attributes;
 mod batch;
 mod fault;
 mod message;
+mod mover;
+mod moves;
+mod policies;
 mod queues;
 mod receipts;
 mod receive;
@@ -34,7 +37,7 @@ const TARGET_PREFIX: &str = "AmazonSQS.";
 const MEDIA_TYPE: &str = "application/x-amz-json-1.0";
 
 /// The targets of the served actions. They name the requests in metrics.
-const TARGETS: [&str; 18] = [
+const TARGETS: [&str; 21] = [
     "AmazonSQS.SendMessage",
     "AmazonSQS.SendMessageBatch",
     "AmazonSQS.ReceiveMessage",
@@ -53,6 +56,9 @@ const TARGETS: [&str; 18] = [
     "AmazonSQS.ListQueueTags",
     "AmazonSQS.TagQueue",
     "AmazonSQS.UntagQueue",
+    "AmazonSQS.StartMessageMoveTask",
+    "AmazonSQS.CancelMessageMoveTask",
+    "AmazonSQS.ListMessageMoveTasks",
 ];
 
 /// If a request is for SQS, returns its name in metrics.
@@ -168,18 +174,13 @@ impl SqsCall<'_> {
 
         // Tracking the path of a field allocates, so only an invalid body pays for it.
         let mut text = serde_json::Deserializer::from_slice(body);
-        serde_path_to_error::deserialize(&mut text).map_err(|error| {
-            let kind = match error.inner().to_string().starts_with("missing field") {
-                true => Kind::MissingParameter,
-                false => Kind::InvalidParameterValue,
-            };
-            kind.because(error.to_string())
-        })
+        serde_path_to_error::deserialize(&mut text)
+            .map_err(|error| Kind::InvalidParameterValue.because(error.to_string()))
     }
 
     /// Returns the queue that a URL names.
-    async fn queue(&self, url: &str) -> Outcome<(Account, Queue)> {
-        let (account, topic) = self.topic_at(url)?;
+    async fn queue(&self, url: &Option<String>) -> Outcome<(Account, Queue)> {
+        let (account, topic) = self.topic_at(required("QueueUrl", url)?)?;
         Ok((account, sqs::find(self.app, self.cx(), &topic).await?))
     }
 }
@@ -191,6 +192,12 @@ fn respond(output: &impl Serialize) -> Outcome<Response> {
 
 fn respond_empty() -> Outcome<Response> {
     respond(&serde_json::Map::new())
+}
+
+fn required<'a, T>(name: &str, parameter: &'a Option<T>) -> Outcome<&'a T> {
+    let missing =
+        || Kind::MissingParameter.because(format!("the request needs the parameter {name}"));
+    parameter.as_ref().ok_or_else(missing)
 }
 
 /// Checks the range of a numeric parameter.

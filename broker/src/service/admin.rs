@@ -247,6 +247,11 @@ async fn route(
             .require_level(Feature::SqsQueues, "SQS queues")
             .await?;
     }
+    if changes.iter().any(extends_sqs) {
+        service
+            .require_level(Feature::Release0_6, "this attribute or action of SQS")
+            .await?;
+    }
     if changes.iter().any(|it| value_settings(it).is_some()) {
         service
             .require_level(Feature::ValueFormats, "formats and validation")
@@ -645,6 +650,12 @@ fn names_key_index(change: &Change) -> bool {
 /// Returns whether a change has the setting `sqs`.
 fn names_sqs(change: &Change) -> bool {
     settings_of(change).is_some_and(|settings| settings.sqs.is_some())
+}
+
+/// Returns whether a change has a setting `sqs` that brokers before 0.6.0 refuse.
+fn extends_sqs(change: &Change) -> bool {
+    let queue = settings_of(change).and_then(|settings| settings.sqs?);
+    queue.is_some_and(|queue| queue.is_extended())
 }
 
 /// Returns the settings of a change, if they have a format, validation or a schema.

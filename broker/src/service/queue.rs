@@ -23,7 +23,7 @@ use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::feature::Feature;
 use pubsub_core::group::requests;
 use pubsub_core::group::work::{
-    Receipt, Take, Verdicts, WaitingFor, WorkRequest, Worked, hash_of_key, warnings,
+    Receipt, Receive, Take, Verdicts, WaitingFor, WorkRequest, Worked, hash_of_key, warnings,
 };
 use pubsub_core::ids::{ConsumerId, GroupId};
 use pubsub_core::limits::{
@@ -68,10 +68,19 @@ pub(crate) struct Delivery {
 }
 
 /// Applies acknowledgements, then waits for jobs.
-pub(crate) async fn take(
+pub(crate) fn take(
+    service: &Service,
+    cx: &Context,
+    request: TakeBody,
+) -> impl Future<Output = ServiceResult<Delivery>> {
+    take_or_receive(service, cx, request, None)
+}
+
+async fn take_or_receive(
     service: &Service,
     cx: &Context,
     mut request: TakeBody,
+    receive: Option<Receive>,
 ) -> ServiceResult<Delivery> {
     if let Some(selector) = request.topics.take() {
         // Boxed, so that it does not enlarge the future of every take from one topic.
@@ -147,7 +156,7 @@ pub(crate) async fn take(
         cx: cx.clone(),
         group: request.group_id,
         consumer: request.consumer_id,
-        take,
+        take: Take { receive, ..take },
         deadline,
     };
     // Run in a separate task that continues if the client disconnects, because jobs already
@@ -175,6 +184,7 @@ fn take_and_wait(request: &TakeBody) -> ServiceResult<(Take, Duration)> {
         wait_ms: 0,
         ack_wait_ms: valid_timeout(request.ack_wait_ms)?,
         worker: name.map(|name| hash_of_key(name.as_str().as_bytes())),
+        receive: None,
     };
     Ok((take, Duration::from_millis(wait_ms)))
 }
@@ -406,6 +416,10 @@ impl Taking {
             let verdicts = std::mem::take(&mut verdicts);
             let take = Take {
                 wait_ms: next_wait_ms(&self.cx, self.deadline),
+                receive: self.take.receive.map(|receive| Receive {
+                    at_ms: u64::try_from(crate::clock::trusted_ms()).unwrap_or_default(),
+                    ..receive
+                }),
                 ..self.take
             };
             let mut worked = work(

@@ -259,7 +259,7 @@ pub(super) fn alter(
     if let Some((id, queue)) = &extras.only_queue
         && (*id, Some(queue)) != (topic, entry.config.sqs.as_ref())
     {
-        return Err(conflict(crate::sqs::CHANGED_MEANWHILE.to_owned()));
+        return Err(conflict("the queue was changed meanwhile".to_owned()));
     }
 
     let wanted = requested(image, change, Some(&entry.config), 0);
@@ -581,6 +581,9 @@ fn check_sqs(
 ) -> Result<(), Refusal> {
     match crate::sqs::fault(name, config, partitions) {
         Some(fault) => Err(invalid(fault)),
+        None if config.sqs.as_ref().is_some_and(|it| it.is_extended()) => {
+            check_level(image, Feature::Release0_6, "sqs")
+        }
         None if config.sqs.is_some() => check_level(image, Feature::SqsQueues, "sqs"),
         None => Ok(()),
     }

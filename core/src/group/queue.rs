@@ -14,8 +14,10 @@ mod jobs;
 mod keys;
 mod lost_end;
 mod ready;
+mod receives;
 mod redriven;
 mod replayed;
+mod runs;
 mod saved;
 mod scan;
 mod suspects;
@@ -36,8 +38,10 @@ use history::History;
 pub(super) use keys::KeyOrder;
 pub(super) use ready::KeyRules;
 use ready::{Kind, Ready};
+use receives::Receives;
 use redriven::Letters;
 use replayed::Wait;
+pub(super) use runs::take_run;
 use std::collections::{BTreeMap, BTreeSet};
 pub(super) use suspects::Holding;
 use suspects::Suspects;
@@ -68,6 +72,8 @@ struct Open {
     /// Whether the job was cancelled while in flight. It stays open until its worker reports or
     /// times out, because the next job with its key must not run beside it (W2).
     is_cancelled: bool,
+    /// Whether the job waits for an earlier open job with its key. See [`runs`].
+    follows: bool,
     /// The reason for the last failure.
     error: Option<Message>,
     state: State,
@@ -85,6 +91,7 @@ impl Open {
             granted_ms: 0,
             has_own_timeout: false,
             is_cancelled: false,
+            follows: false,
             error: None,
             state,
             until: 0,
@@ -198,8 +205,11 @@ pub(super) struct Queue {
     backlog: Backlog,
     ready: Ready,
     /// In an ordered queue, the number of open jobs for each key that has any. It exceeds one only
-    /// if they were delivered before ordering was enabled.
+    /// if they were delivered as a run, or before ordering was enabled.
     open_keys: DenseMap<Key, u32>,
+    /// The open jobs that follow another, as far as their keys are known.
+    followers: BTreeSet<(Key, Offset)>,
+    receives: Receives,
     /// The hashes of the record keys whose next deliverable record may have changed since
     /// [`KeyOrder::settle`] last ran.
     touched: Vec<Key>,
@@ -316,7 +326,8 @@ impl Queue {
         let keys = self.backlog.bytes() + self.ready.bytes() + self.open_keys.bytes();
         let copies = self.copies.len() * size_of::<(Offset, Offset, Wait)>();
         let out = self.out.len() * size_of::<Offset>();
-        jobs + keys + copies + out + self.done.bytes()
+        let received = self.receives.bytes() + self.followers.len() * size_of::<(Key, Offset)>();
+        jobs + keys + copies + out + received + self.done.bytes()
     }
 
     /// Returns the number of jobs in each state, and the counts of redelivered, dead-lettered,
@@ -395,6 +406,7 @@ impl Queue {
             return;
         };
         self.ready.remove(offset);
+        self.receives.end_attempt(offset);
         self.times.remove(&(open.until, offset));
         self.dying_count -= usize::from(open.state.is_dying());
         if self.out.remove(&offset) {
@@ -409,11 +421,14 @@ impl Queue {
             return;
         };
         self.suspects.remove(offset);
+        self.receives.forget(offset);
+        self.followers.remove(&(open.key, offset));
         self.errors.release(open.error);
 
         self.finish(offset, offset + 1);
         self.skip_copies(offset);
         self.release(open.key);
+        self.advance_run(open.key);
 
         debug_assert!(self.is_finished(offset), "W1: a closed job is finished");
         self.assert_invariants();

@@ -178,6 +178,21 @@ pub struct Take {
     /// The hash of the worker's name. Coordinators of 0.4.0 ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker: Option<u64>,
+    /// Set if an SQS client asks. Requires `Feature::Release0_6`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub receive: Option<Receive>,
+}
+
+/// The part of a take that only SQS clients have. They get jobs that have timed out together with
+/// others.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Receive {
+    /// The time of the request, in milliseconds since the Unix epoch.
+    pub at_ms: u64,
+    /// Whether the response may have several jobs of one key, although the queue is ordered.
+    pub takes_runs: bool,
+    /// The hash of an id. A request with the same id gets the same deliveries again.
+    pub attempt_id: Option<u64>,
 }
 
 /// A coordinator's response to a worker.
@@ -204,6 +219,10 @@ pub struct Worked {
     /// The topic that has the records of the jobs in redriven partitions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub letter_topic: Option<TopicId>,
+    /// In the response to a [`Receive`], when each job in `taken` was first received, in
+    /// milliseconds since the Unix epoch.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub first_received_ms: Vec<u64>,
 }
 
 /// The state of a group's work queue in one topic.

@@ -6,7 +6,7 @@ use super::json::NewRecord;
 use super::options::PublishOptions;
 use crate::http::serve::App;
 use crate::service::context::Context;
-use crate::service::error::ServiceResult;
+use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::publish::dedup::claim;
 use crate::service::publish::validation::is_validated;
 use crate::service::topics::Topic;
@@ -15,7 +15,9 @@ use pubsub_core::dedup::Claim;
 use pubsub_core::delay::records::Schedule;
 use pubsub_core::limits::PUBLISH_TIMEOUT_MS_DEFAULT;
 use pubsub_core::partition::Acks;
+use pubsub_core::record::check_record_size;
 use pubsub_core::wire::client::Placed;
+use pubsub_core::wire::error::ProblemCode;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -41,8 +43,8 @@ pub(in crate::http) async fn publish_records(
     let schedule = (delay_ms > 0).then_some(Schedule::After(delay_ms));
 
     let mut results = vec![None; records.len()];
+    records.iter().try_for_each(|it| check_size(topic, it))?;
     let body = Body::Many(records);
-    body.check_sizes(&topic.name, topic.entry.config.record_bytes_max() as u64)?;
 
     let mut claimed = None;
     if let Some(Deduplication { key, window_ms }) = deduplication {
@@ -91,4 +93,18 @@ pub(in crate::http) async fn publish_records(
         at.report_invalid(|index| results[index].map(|(it, _)| (it.partition, it.offset)));
     }
     Ok(results)
+}
+
+/// The limit on headers does not apply: a message's attributes have their own, and take a third
+/// more as base64.
+fn check_size(topic: &Topic, record: &NewRecord<'_>) -> ServiceResult<()> {
+    let most = topic.entry.config.record_bytes_max();
+    let key_bytes = record.key.as_deref().map_or(0, <[u8]>::len);
+    check_record_size(
+        &topic.name,
+        most,
+        record.excess(most).unwrap_or(0),
+        key_bytes,
+    )
+    .map_err(|detail| ServiceError::new(ProblemCode::RecordTooLarge, detail))
 }

@@ -2,9 +2,10 @@
 //! whose prefix precedes the names of its queues.
 
 use super::SqsCall;
-use super::fault::{Outcome, no_queue};
+use super::fault::{Kind, Outcome, no_queue};
 use crate::http::serve::origin::{host_of, is_proxied_https};
 use crate::service::access::authorization::Requires;
+use pubsub_core::wire::sqs::ARN_BYTES_MAX;
 
 /// The account in which a queue has its topic's whole name.
 const NO_TENANT: &str = "000000000000";
@@ -106,12 +107,15 @@ impl SqsCall<'_> {
     }
 
     /// Returns the topic of an ARN, whatever its partition and region.
-    pub(super) fn topic_of_arn(&self, arn: &str) -> Option<String> {
+    pub(super) fn topic_of_arn(&self, arn: &str) -> Outcome<String> {
         match arn.split(':').collect::<Vec<_>>()[..] {
-            ["arn", _, "sqs", _, account, queue] => {
-                Some(self.topic_in(Some(account), queue).ok()?.1)
+            ["arn", _, "sqs", _, account, queue] if arn.len() <= ARN_BYTES_MAX => {
+                Ok(self.topic_in(Some(account), queue)?.1)
             }
-            _ => None,
+            _ => {
+                Err(Kind::InvalidParameterValue
+                    .because(format!("{arn:?} is not the ARN of a queue")))
+            }
         }
     }
 

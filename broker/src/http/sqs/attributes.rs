@@ -2,13 +2,13 @@
 
 use super::account::Account;
 use super::fault::{Fault, Kind, Outcome};
+use super::policies::allow_policy_text;
 use super::{SqsCall, milliseconds};
-use crate::service::queue::sqs::Queue;
-use crate::service::queue::sqs::admin::{self, Redrive, Settings};
-use pubsub_core::limits::WORK_ATTEMPTS_MAX;
-use pubsub_core::wire::sqs::{DELAY_SECONDS, MESSAGE_BYTES, WAIT_SECONDS, is_fifo};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use crate::service::queue::sqs::admin::{self, Settings};
+use crate::service::queue::sqs::{Queue, is_encrypted};
+use pubsub_core::wire::sqs::{
+    DELAY_SECONDS, KEY_REUSE_SECONDS, MESSAGE_BYTES, WAIT_SECONDS, is_fifo,
+};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
@@ -18,12 +18,7 @@ const RETENTION_SECONDS: RangeInclusive<u32> = 60..=1_209_600;
 const VISIBLE: &str = "ApproximateNumberOfMessages";
 const DELAYED: &str = "ApproximateNumberOfMessagesDelayed";
 /// The attributes that no queue has here.
-const NEVER_SET: [&str; 4] = [
-    "Policy",
-    "RedriveAllowPolicy",
-    "KmsMasterKeyId",
-    "KmsDataKeyReusePeriodSeconds",
-];
+const NEVER_SET: [&str; 2] = ["Policy", "KmsMasterKeyId"];
 
 /// The two values of an attribute, for `false` and for `true`.
 type Choice = [&'static str; 2];
@@ -56,14 +51,6 @@ impl Given<'_> {
     }
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct RedrivePolicy {
-    dead_letter_target_arn: String,
-    /// A number, or a string that holds one.
-    max_receive_count: Option<Value>,
-}
-
 impl SqsCall<'_> {
     /// Applies attributes to the settings of the queue on `topic`.
     pub(super) fn set_attributes(
@@ -93,9 +80,9 @@ impl SqsCall<'_> {
             "MessageRetentionPeriod" => {
                 settings.retention_ms = Some(milliseconds(given.number(RETENTION_SECONDS)?));
             }
-            "RedrivePolicy" => {
-                settings.redrive = self.redrive(given.value)?;
-                settings.sets_redrive = true;
+            "RedrivePolicy" => self.set_redrive_policy(given.value, settings)?,
+            "RedriveAllowPolicy" => {
+                sqs.redrive_allow_policy = self.parse_allow_policy(given.value)?
             }
             "DelaySeconds" => sqs.delay_seconds = given.number(DELAY_SECONDS)?,
             "ReceiveMessageWaitTimeSeconds" => {
@@ -122,15 +109,30 @@ impl SqsCall<'_> {
                 return Err(Kind::InvalidAttributeName.because(message));
             }
 
-            // These values remove what no queue has.
+            "SqsManagedSseEnabled" if is_encrypted(self.app) => {
+                sqs.reports_unencrypted = !given.choice(BOOLEAN)?;
+            }
+            "SqsManagedSseEnabled" if given.choice(BOOLEAN)? => {
+                return Err(given.invalid(
+                    "the brokers do not encrypt what they store: give each a PUBSUB_STORAGE_KEY",
+                ));
+            }
+            "SqsManagedSseEnabled" => {}
+            "KmsDataKeyReusePeriodSeconds" if given.value.is_empty() => {
+                sqs.key_reuse_seconds = None
+            }
+            "KmsDataKeyReusePeriodSeconds" => {
+                sqs.key_reuse_seconds = Some(given.number(KEY_REUSE_SECONDS)?);
+            }
+
+            // This value removes what no queue has.
             name if NEVER_SET.contains(&name) && given.value.is_empty() => {}
-            "SqsManagedSseEnabled" if !given.choice(BOOLEAN)? => {}
-            "Policy" | "RedriveAllowPolicy" => {
+            "Policy" => {
                 return Err(
                     given.invalid("Pubsub has grants instead of policies: use `pubsub grant set`")
                 );
             }
-            "KmsMasterKeyId" | "KmsDataKeyReusePeriodSeconds" | "SqsManagedSseEnabled" => {
+            "KmsMasterKeyId" => {
                 return Err(
                     given.invalid("Pubsub encrypts all queues or none: set PUBSUB_STORAGE_KEY")
                 );
@@ -143,38 +145,6 @@ impl SqsCall<'_> {
         Ok(())
     }
 
-    fn redrive(&self, policy: &str) -> Outcome<Option<Redrive>> {
-        const RECEIVES_DEFAULT: u32 = 10;
-        let invalid = |why: String| {
-            Kind::InvalidParameterValue.because(format!("invalid value for RedrivePolicy: {why}"))
-        };
-        if policy.is_empty() || policy == "{}" {
-            return Ok(None);
-        }
-
-        let policy: RedrivePolicy =
-            serde_json::from_str(policy).map_err(|it| invalid(it.to_string()))?;
-        let count = match policy.max_receive_count {
-            None => Some(RECEIVES_DEFAULT),
-            Some(Value::String(text)) => text.parse().ok(),
-            Some(other) => serde_json::from_value(other).ok(),
-        };
-        let max_attempts = count
-            .filter(|count| (1..=WORK_ATTEMPTS_MAX).contains(count))
-            .ok_or_else(|| {
-                invalid(format!(
-                    "maxReceiveCount must be from 1 to {WORK_ATTEMPTS_MAX}"
-                ))
-            })?;
-        let topic = self
-            .topic_of_arn(&policy.dead_letter_target_arn)
-            .ok_or_else(|| invalid("deadLetterTargetArn is not the ARN of a queue".to_owned()))?;
-        Ok(Some(Redrive {
-            topic,
-            max_attempts,
-        }))
-    }
-
     /// Returns those of the named attributes that the queue has.
     pub(super) async fn attributes(
         &self,
@@ -184,8 +154,13 @@ impl SqsCall<'_> {
     ) -> Outcome<BTreeMap<&'static str, String>> {
         let wants = |name: &str| names.iter().any(|it| it == name || it == "All");
         let description = admin::describe(self.app, self.cx(), queue).await?;
+        let settings = &description.settings;
 
-        let mut all = stored_attributes(account, queue, &description.settings);
+        let mut all = stored_attributes(account, queue, settings);
+        all.insert("RedrivePolicy", self.redrive_policy(account, settings));
+        let is_encrypted = is_encrypted(self.app) && !settings.sqs.reports_unencrypted;
+        all.insert("SqsManagedSseEnabled", Some(is_encrypted.to_string()));
+
         let invisible = description.invisible(queue).to_string();
         all.insert("ApproximateNumberOfMessagesNotVisible", Some(invisible));
         if wants(VISIBLE) {
@@ -214,7 +189,7 @@ impl SqsCall<'_> {
     }
 }
 
-/// Returns every attribute but the counts, with its value if the queue has one.
+/// Returns the attributes that depend only on the settings, with their values if the queue has them.
 fn stored_attributes(
     account: &Account,
     queue: &Queue,
@@ -228,10 +203,6 @@ fn stored_attributes(
             .is_fifo()
             .then(|| choice[usize::from(is_set)].to_owned())
     };
-    let policy = settings.redrive.as_ref().map(|redrive| {
-        let target = account.arn(&redrive.topic);
-        json!({"deadLetterTargetArn": target, "maxReceiveCount": redrive.max_attempts}).to_string()
-    });
     let message_bytes = sqs.max_message_bytes.unwrap_or(*MESSAGE_BYTES.end());
 
     let mut all = BTreeMap::from([
@@ -243,14 +214,20 @@ fn stored_attributes(
         ),
         ("VisibilityTimeout", Some(seconds(settings.visibility_ms()))),
         ("MessageRetentionPeriod", settings.retention_ms.map(seconds)),
-        ("RedrivePolicy", policy),
+        (
+            "RedriveAllowPolicy",
+            sqs.redrive_allow_policy.as_ref().map(allow_policy_text),
+        ),
         ("DelaySeconds", Some(sqs.delay_seconds.to_string())),
         (
             "ReceiveMessageWaitTimeSeconds",
             Some(sqs.receive_wait_seconds.to_string()),
         ),
         ("MaximumMessageSize", Some(message_bytes.to_string())),
-        ("SqsManagedSseEnabled", Some("false".to_owned())),
+        (
+            "KmsDataKeyReusePeriodSeconds",
+            sqs.key_reuse_seconds.map(|it| it.to_string()),
+        ),
         ("FifoQueue", of_fifo(BOOLEAN, true)),
         (
             "ContentBasedDeduplication",

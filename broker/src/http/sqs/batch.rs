@@ -12,7 +12,7 @@ const ID_BYTES_MAX: usize = 80;
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Batch<T> {
-    pub(super) queue_url: String,
+    pub(super) queue_url: Option<String>,
     pub(super) entries: Option<Vec<T>>,
 }
 

@@ -36,14 +36,15 @@ pub(super) enum Kind {
     InvalidClientTokenId,
     InvalidMessageContents,
     InvalidParameterValue,
-    MessageNotInflight,
     MissingAuthenticationToken,
     MissingParameter,
+    OverLimit,
     QueueDoesNotExist,
     QueueNameExists,
     ReceiptHandleIsInvalid,
     RequestExpired,
     RequestThrottled,
+    ResourceNotFoundException,
     ServiceUnavailable,
     SignatureDoesNotMatch,
     TooManyEntriesInBatchRequest,
@@ -65,17 +66,29 @@ impl Kind {
             Self::AccessDenied
             | Self::InvalidClientTokenId
             | Self::MissingAuthenticationToken
+            | Self::OverLimit
             | Self::RequestThrottled
             | Self::SignatureDoesNotMatch => StatusCode::FORBIDDEN,
-            Self::ReceiptHandleIsInvalid => StatusCode::NOT_FOUND,
+            Self::ReceiptHandleIsInvalid | Self::ResourceNotFoundException => StatusCode::NOT_FOUND,
             Self::InternalError => StatusCode::INTERNAL_SERVER_ERROR,
             Self::ServiceUnavailable => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::BAD_REQUEST,
         }
     }
 
+    /// Returns the name in the member `__type`.
+    fn type_name(self) -> String {
+        let common = match self {
+            Self::AccessDenied => "AccessDeniedException",
+            Self::InvalidParameterValue => "InvalidParameterValueException",
+            Self::MissingParameter => "MissingRequiredParameterException",
+            _ => return format!("com.amazonaws.sqs#{self:?}"),
+        };
+        format!("com.amazon.coral.service#{common}")
+    }
+
     /// Returns the code of SQS's older protocol, which SDKs still report.
-    fn legacy_code(self) -> String {
+    pub(super) fn legacy_code(self) -> String {
         match self {
             Self::QueueDoesNotExist => "AWS.SimpleQueueService.NonExistentQueue".to_owned(),
             Self::QueueNameExists => "QueueAlreadyExists".to_owned(),
@@ -83,7 +96,6 @@ impl Kind {
             | Self::BatchRequestTooLong
             | Self::EmptyBatchRequest
             | Self::InvalidBatchEntryId
-            | Self::MessageNotInflight
             | Self::TooManyEntriesInBatchRequest
             | Self::UnsupportedOperation => format!("AWS.SimpleQueueService.{self:?}"),
             _ => format!("{self:?}"),
@@ -149,7 +161,7 @@ impl IntoResponse for Fault {
                 format!("{};{party}", kind.legacy_code()),
             ),
         ];
-        let body = json!({"__type": format!("com.amazonaws.sqs#{kind:?}"), "message": message});
+        let body = json!({"__type": kind.type_name(), "message": message});
         (kind.status(), headers, body.to_string()).into_response()
     }
 }

@@ -6,8 +6,12 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use data_encoding::HEXLOWER;
 use md5::{Digest, Md5};
+use pubsub_core::group::redrive::ADDED_HEADERS;
+use pubsub_core::group::work::dead_letters::TOPIC_ID_HEADER;
 use pubsub_core::ids::Offset;
+use pubsub_core::limits::KEY_AND_HEADERS_BYTES_MAX;
 use pubsub_core::record::header_bytes;
+use pubsub_core::sqs::Origin;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -15,6 +19,8 @@ use uuid::{Builder, Uuid};
 
 /// The text of a JSON object with the type of each attribute that is not a `String`.
 const TYPES_HEADER: &str = "AWS.types";
+/// Precedes the name in a second header for an attribute whose first one a dead letter overwrites.
+const KEPT_PREFIX: &str = "AWS.kept.";
 /// The id of a delayed message, which has no offset when it is sent.
 pub(super) const ID_HEADER: &str = "AWS.id";
 pub(super) const DEDUPLICATION_HEADER: &str = "AWS.deduplication-id";
@@ -32,6 +38,7 @@ pub(super) type Headers = Map<String, Value>;
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct WireAttribute {
+    #[serde(default)]
     data_type: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     string_value: Option<String>,
@@ -41,6 +48,16 @@ pub(super) struct WireAttribute {
     string_list_values: Option<Vec<String>>,
     #[serde(skip_serializing)]
     binary_list_values: Option<Vec<String>>,
+}
+
+impl WireAttribute {
+    /// Returns what an attribute adds to a message's size, even if it is not valid.
+    pub(super) fn bytes(&self, name: &str) -> usize {
+        let text_bytes = self.string_value.as_ref().map_or(0, String::len);
+        let encoded = self.binary_value.as_deref().unwrap_or_default();
+        let binary_bytes = encoded.trim_end_matches('=').len() * 3 / 4;
+        name.len() + self.data_type.len() + text_bytes + binary_bytes
+    }
 }
 
 pub(super) type WireAttributes = BTreeMap<String, WireAttribute>;
@@ -169,13 +186,16 @@ impl Attributes {
             .unwrap_or_default();
 
         let mut all = BTreeMap::new();
-        for (name, value) in headers {
+        let has_failed = headers.contains_key(TOPIC_ID_HEADER);
+        for (header, value) in headers {
+            let name = header.strip_prefix(KEPT_PREFIX).unwrap_or(header);
             if is_attribute_name(name)
+                && !(has_failed && ADDED_HEADERS.contains(&header.as_str()))
                 && is_wanted(name)
                 && let Some(attribute) =
                     Attribute::of_header(value, types.get(name).map(String::as_str))
             {
-                all.insert(name.clone(), attribute);
+                all.insert(name.to_owned(), attribute);
             }
         }
         Self(all)
@@ -198,14 +218,6 @@ impl Attributes {
         self.0.is_empty()
     }
 
-    /// Returns what the attributes add to a message's size.
-    pub(super) fn bytes(&self) -> usize {
-        let sizes = self.0.iter();
-        sizes
-            .map(|(name, it)| name.len() + it.data_type.len() + it.value.len())
-            .sum()
-    }
-
     /// Returns the digest that SDKs check, or `None` without attributes.
     pub(super) fn md5(&self) -> Option<String> {
         let with_length = |digest: &mut Md5, bytes: &[u8]| {
@@ -224,13 +236,21 @@ impl Attributes {
     }
 
     pub(super) fn to_headers(&self) -> Headers {
+        // Escapes can double the size of a text, while base64 adds only a third.
+        let texts = self.0.values().filter_map(Attribute::text);
+        let is_too_long = texts.map(escaped_bytes).sum::<usize>() > KEY_AND_HEADERS_BYTES_MAX;
+        let stays_text = |text: &&str| !is_too_long || escaped_bytes(text) <= text.len() * 4 / 3;
+
         let mut headers = Headers::new();
         let mut types = Map::new();
         for (name, attribute) in &self.0 {
-            let value = match attribute.text() {
+            let value = match attribute.text().filter(stays_text) {
                 Some(text) => text.into(),
                 None => json!({"base64": STANDARD.encode(&attribute.value)}),
             };
+            if ADDED_HEADERS.contains(&name.as_str()) {
+                headers.insert(format!("{KEPT_PREFIX}{name}"), value.clone());
+            }
             headers.insert(name.clone(), value);
             if attribute.data_type != "String" {
                 types.insert(name.clone(), attribute.data_type.clone().into());
@@ -264,15 +284,21 @@ impl Attributes {
     }
 }
 
+/// Returns the size of an allowed text in a JSON string.
+fn escaped_bytes(text: &str) -> usize {
+    let is_escaped = |byte: &u8| matches!(byte, b'"' | b'\\' | b'\t' | b'\n' | b'\r');
+    text.len() + text.bytes().filter(is_escaped).count()
+}
+
 fn is_attribute_name(name: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    let is_allowed = |it: char| it.is_alphanumeric() || matches!(it, '-' | '_');
     let is_reserved = name.split_once('.').is_some_and(|(first, _)| {
         first.eq_ignore_ascii_case("aws") || first.eq_ignore_ascii_case("amazon")
     });
     let mut parts = name.split('.');
     name.len() <= NAME_BYTES_MAX
         && !is_reserved
-        && parts.all(|part| !part.is_empty() && part.bytes().all(is_allowed))
+        && parts.all(|part| !part.is_empty() && part.chars().all(is_allowed))
 }
 
 /// Returns whether a text has only the characters of XML.
@@ -283,6 +309,23 @@ pub(super) fn is_allowed_text(text: &str) -> bool {
 
 pub(super) fn md5(bytes: &[u8]) -> String {
     HEXLOWER.encode(&Md5::digest(bytes))
+}
+
+/// Returns the id of a message that has these headers.
+pub(super) fn id_of(origin: &Origin, headers: &Headers) -> Uuid {
+    let given = text_of(headers, ID_HEADER).and_then(|id| id.parse().ok());
+    given.unwrap_or_else(|| {
+        message_id(
+            &origin.topic,
+            origin.partition,
+            origin.offset,
+            origin.timestamp_ms,
+        )
+    })
+}
+
+pub(super) fn text_of<'a>(headers: &'a Headers, name: &str) -> Option<&'a str> {
+    headers.get(name)?.as_str()
 }
 
 /// Returns the id of the message in a record. Restores and mirrors keep all that it depends on.

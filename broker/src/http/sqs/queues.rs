@@ -2,7 +2,7 @@
 
 use super::account::Account;
 use super::fault::{Kind, Outcome};
-use super::{SqsCall, respond, respond_empty, within};
+use super::{SqsCall, required, respond, respond_empty, within};
 use crate::service::queue::sqs::admin::{self, Settings};
 use crate::service::queue::sqs::{self, Queue};
 use axum::response::Response;
@@ -35,17 +35,10 @@ struct Input {
     next_token: Option<String>,
 }
 
-fn required<'a, T>(name: &str, parameter: &'a Option<T>) -> Outcome<&'a T> {
-    let missing =
-        || Kind::MissingParameter.because(format!("the request needs the parameter {name}"));
-    parameter.as_ref().ok_or_else(missing)
-}
-
 impl SqsCall<'_> {
     pub(super) async fn run_on_queues(&self, action: &str) -> Outcome<Response> {
         let input: Input = self.input()?;
         let (app, cx) = (self.app, self.cx());
-        let unsupported = |message| Err(Kind::UnsupportedOperation.because(message));
 
         match action {
             "CreateQueue" => return self.create_queue(&input).await,
@@ -53,6 +46,9 @@ impl SqsCall<'_> {
             "ListQueues" => return self.list_queues(&input).await,
             "ListDeadLetterSourceQueues" => return self.list_sources(&input).await,
             "GetQueueAttributes" => return self.queue_attributes(&input).await,
+            "StartMessageMoveTask" => return self.start_move(self.input()?).await,
+            "CancelMessageMoveTask" => return self.cancel_move(self.input()?).await,
+            "ListMessageMoveTasks" => return self.list_moves(self.input()?).await,
             "ListQueueTags" => {
                 let (_, queue) = self.current_queue(&input).await?;
                 return respond_if_any("Tags", &queue.sqs().tags);
@@ -80,15 +76,9 @@ impl SqsCall<'_> {
             "DeleteQueue" => admin::delete(app, cx, &self.named_topic(&input)?).await?,
 
             "AddPermission" | "RemovePermission" => {
-                return unsupported(
-                    "Pubsub has grants instead of policies: use `pubsub grant set`",
-                );
-            }
-            "StartMessageMoveTask" | "CancelMessageMoveTask" | "ListMessageMoveTasks" => {
-                return unsupported(
-                    "Pubsub has no move tasks: `pubsub group redrive QUEUE --topic QUEUE` returns \
-                     dead letters to their queue",
-                );
+                self.current_queue(&input).await?;
+                let message = "Pubsub has grants instead of policies: use `pubsub grant set`";
+                return Err(Kind::UnsupportedOperation.because(message));
             }
             _ => return Err(Kind::InvalidAction.because(format!("there is no action {action}"))),
         }

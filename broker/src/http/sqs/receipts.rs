@@ -3,7 +3,7 @@
 use super::attributes::VISIBILITY_SECONDS;
 use super::batch::{Batch, checked_ids, respond_each};
 use super::fault::{Fault, Kind, Outcome};
-use super::{SqsCall, milliseconds, respond_empty, within};
+use super::{SqsCall, milliseconds, required, respond_empty, within};
 use crate::service::queue::sqs::{self, Queue};
 use axum::response::Response;
 use futures::future::try_join_all;
@@ -15,10 +15,9 @@ use std::collections::BTreeMap;
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Held {
-    #[serde(default)]
-    queue_url: String,
+    queue_url: Option<String>,
     id: Option<String>,
-    receipt_handle: String,
+    receipt_handle: Option<String>,
     visibility_timeout: Option<i64>,
 }
 
@@ -29,7 +28,8 @@ pub(super) fn handle(queue: &Queue, receipt: Receipt) -> String {
 }
 
 /// Returns the receipt in a handle, or `None` if the queue was recreated or restored since.
-fn receipt(queue: &Queue, handle: &str) -> Outcome<Option<Receipt>> {
+fn receipt(queue: &Queue, held: &Held) -> Outcome<Option<Receipt>> {
+    let handle = required("ReceiptHandle", &held.receipt_handle)?;
     let parse = || {
         let mut parts = handle.splitn(3, '/');
         let name = u64::from_str_radix(parts.next()?, 16).ok()?;
@@ -43,10 +43,24 @@ fn receipt(queue: &Queue, handle: &str) -> Outcome<Option<Receipt>> {
     })
 }
 
+/// Clients tell these errors from other invalid parameters by their wording.
+fn unusable(reason: &str, causes: &str) -> Fault {
+    Kind::InvalidParameterValue.because(format!(
+        "Value for parameter ReceiptHandle is invalid. Reason: {reason}. {causes}."
+    ))
+}
+
 fn not_in_flight() -> Fault {
-    Kind::MessageNotInflight.because(
-        "the message is not in flight with this receipt handle: it was made visible, received again, \
-         deleted or dead-lettered, or the queue was restored",
+    unusable(
+        "Message does not exist or is not available for visibility timeout change",
+        "It was made visible, received again, deleted or dead-lettered, or the queue was restored",
+    )
+}
+
+fn expired() -> Fault {
+    unusable(
+        "The receipt handle has expired",
+        "The message was received again, or is being dead-lettered",
     )
 }
 
@@ -78,12 +92,17 @@ impl SqsCall<'_> {
     }
 
     async fn delete_each(&self, queue: &Queue, entries: &[Held]) -> Outcome<Vec<Outcome<()>>> {
-        let parsed = entries.iter().map(|it| receipt(queue, &it.receipt_handle));
+        let parsed = entries.iter().map(|it| receipt(queue, it));
         let parsed: Vec<_> = parsed.collect();
 
         let receipts = parsed.iter().flatten().flatten().copied().collect();
-        sqs::delete(self.app, self.cx(), queue, receipts).await?;
-        Ok(parsed.into_iter().map(|it| it.map(drop)).collect())
+        let refused = sqs::delete(self.app, self.cx(), queue, receipts).await?;
+
+        let outcomes = parsed.into_iter().map(|parsed| match parsed? {
+            Some(receipt) if refused.contains(&receipt) => Err(expired()),
+            _ => Ok(()),
+        });
+        Ok(outcomes.collect())
     }
 
     async fn change_each(&self, queue: &Queue, entries: &[Held]) -> Outcome<Vec<Outcome<()>>> {
@@ -94,7 +113,7 @@ impl SqsCall<'_> {
                 VISIBILITY_SECONDS,
             )?;
             let missing = || Kind::MissingParameter.because("the change needs a VisibilityTimeout");
-            let receipt = receipt(queue, &entry.receipt_handle)?.ok_or_else(not_in_flight)?;
+            let receipt = receipt(queue, entry)?.ok_or_else(not_in_flight)?;
             Ok((seconds.ok_or_else(missing)?, receipt))
         };
         let parsed: Vec<_> = entries.iter().map(parse).collect();

@@ -3,33 +3,31 @@
 use super::account::Account;
 use super::attributes::VISIBILITY_SECONDS;
 use super::batch::ENTRIES_MAX;
-use super::fault::{Fault, Outcome};
+use super::fault::{Fault, Kind, Outcome};
 use super::message::{
-    Attributes, DEDUPLICATION_HEADER, Headers, ID_HEADER, TRACE_ATTRIBUTE, TRACE_HEADER,
-    WireAttributes, md5, message_id, sequence_number,
+    Attributes, DEDUPLICATION_HEADER, Headers, TRACE_ATTRIBUTE, TRACE_HEADER, WireAttributes,
+    id_of, md5, sequence_number, text_of,
 };
 use super::receipts::handle;
+use super::send::checked_token;
 use super::{MEDIA_TYPE, SqsCall, milliseconds, respond_empty, within};
 use crate::http::serve::leased::leased;
 use crate::service::error::ServiceError;
 use crate::service::queue::Job;
-use crate::service::queue::sqs::{self, Queue};
+use crate::service::queue::sqs::{self, Queue, Wanted};
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use pubsub_core::filter::parse_headers;
-use pubsub_core::group::redrive::ADDED_HEADERS;
-use pubsub_core::group::work::dead_letters::{
-    ATTEMPTS_HEADER, OFFSET_HEADER, PARTITION_HEADER, PUBLISHED_HEADER, TOPIC_HEADER,
-    TOPIC_ID_HEADER, is_dead_letter_in,
-};
-use pubsub_core::ids::Offset;
+use pubsub_core::group::work::Worked;
+use pubsub_core::group::work::dead_letters::{TOPIC_HEADER, TOPIC_ID_HEADER, is_dead_letter_in};
+use pubsub_core::sqs::Origin;
 use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::sqs::WAIT_SECONDS;
+use pubsub_core::wire::work::BlockedBy;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::str::FromStr;
 use std::time::Duration;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -42,10 +40,11 @@ const PAUSE: Duration = Duration::from_secs(1);
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Receive {
-    queue_url: String,
+    queue_url: Option<String>,
     max_number_of_messages: Option<i64>,
     wait_time_seconds: Option<i64>,
     visibility_timeout: Option<i64>,
+    receive_request_attempt_id: Option<String>,
     /// The older name of `message_system_attribute_names`.
     attribute_names: Option<Vec<String>>,
     message_system_attribute_names: Option<Vec<String>>,
@@ -109,11 +108,20 @@ impl SqsCall<'_> {
         let wait = within("WaitTimeSeconds", input.wait_time_seconds, WAIT_SECONDS)?;
         let wait_ms = milliseconds(wait.unwrap_or(queue.sqs().receive_wait_seconds));
 
+        let attempt_id = input
+            .receive_request_attempt_id
+            .clone()
+            .filter(|_| queue.is_fifo());
+        let attempt_id = checked_token("ReceiveRequestAttemptId", attempt_id)?;
+        let wanted = Wanted {
+            jobs_max: count.unwrap_or(1),
+            wait_ms,
+            timeout_ms: timeout.map(milliseconds),
+            attempt_id: attempt_id.as_deref(),
+        };
+
         let deadline = Instant::now() + Duration::from_millis(wait_ms);
-        let (count, timeout_ms) = (count.unwrap_or(1), timeout.map(milliseconds));
-        let delivery = match sqs::receive(self.app, self.cx(), &queue, count, wait_ms, timeout_ms)
-            .await
-        {
+        let delivery = match sqs::receive(self.app, self.cx(), &queue, wanted).await {
             // Celery's workers exit or hang if a long poll is throttled or gets a server error.
             Err(error) if wait_ms > 0 && is_temporary(&error) => {
                 tracing::debug!(queue = queue.name(), %error, "a long poll returns no messages");
@@ -124,12 +132,20 @@ impl SqsCall<'_> {
             outcome => outcome?,
         };
         if delivery.jobs.is_empty() {
-            return respond_empty();
+            // SQS reports its limit on messages in flight only to short polls of standard queues.
+            let blocked = delivery
+                .worked
+                .blocked
+                .filter(|_| wait_ms == 0 && !queue.is_fifo());
+            return match blocked.filter(|it| it.cause == BlockedBy::OpenJobs) {
+                Some(blocked) => Err(Kind::OverLimit.because(blocked.message)),
+                None => respond_empty(),
+            };
         }
 
         let jobs = delivery.jobs.iter();
         let messages = jobs
-            .map(|job| message(&input, &account, &queue, job))
+            .map(|job| message(&input, &account, &queue, job, &delivery.worked))
             .collect();
         let body = serde_json::to_vec(&Received { messages }).expect("plain data");
         Ok(leased(delivery.lease, MEDIA_TYPE, body))
@@ -141,60 +157,19 @@ fn is_temporary(error: &ServiceError) -> bool {
     error.code() == ProblemCode::RateLimited || kind.status().is_server_error()
 }
 
-/// Where a message was first stored.
-struct Origin<'a> {
-    topic: &'a str,
-    partition: u32,
-    offset: Offset,
-    timestamp_ms: i64,
-    /// How often it was received there, if it is a dead letter.
-    receives: Option<u32>,
-}
-
-impl<'a> Origin<'a> {
-    fn of(queue: &'a Queue, job: &Job, headers: &'a Headers) -> Self {
-        let failed =
-            is_dead_letter_in(headers, &queue.topic.name).then(|| Self::of_dead_letter(headers));
-        failed.flatten().unwrap_or_else(|| Self {
-            topic: queue.name(),
-            partition: job.receipt.partition,
-            offset: job.receipt.offset,
-            timestamp_ms: job.record().timestamp_ms,
-            receives: None,
-        })
-    }
-
-    fn of_dead_letter(headers: &'a Headers) -> Option<Self> {
-        Some(Self {
-            topic: headers.get(TOPIC_HEADER)?.as_str()?,
-            partition: parsed(headers, PARTITION_HEADER)?,
-            offset: parsed(headers, OFFSET_HEADER)?,
-            timestamp_ms: parsed(headers, PUBLISHED_HEADER)?,
-            receives: Some(parsed(headers, ATTEMPTS_HEADER)?),
-        })
-    }
-}
-
-fn parsed<T: FromStr>(headers: &Headers, name: &str) -> Option<T> {
-    headers.get(name)?.as_str()?.parse().ok()
-}
-
-fn message<'a>(input: &Receive, account: &Account, queue: &Queue, job: &'a Job) -> Message<'a> {
+fn message<'a>(
+    input: &Receive,
+    account: &Account,
+    queue: &Queue,
+    job: &'a Job,
+    worked: &Worked,
+) -> Message<'a> {
     let record = job.record();
     let headers = parse_headers(record.headers);
-    let origin = Origin::of(queue, job, &headers);
-    let id = parsed(&headers, ID_HEADER).unwrap_or_else(|| {
-        message_id(
-            origin.topic,
-            origin.partition,
-            origin.offset,
-            origin.timestamp_ms,
-        )
-    });
+    let origin = queue.origin(job, &headers);
+    let id = id_of(&origin, &headers);
 
-    let has_failed = headers.contains_key(TOPIC_ID_HEADER);
-    let is_added = |name: &str| has_failed && ADDED_HEADERS.contains(&name);
-    let mut own = Attributes::of_headers(&headers, |it| input.wants_attribute(it) && !is_added(it));
+    let mut own = Attributes::of_headers(&headers, |it| input.wants_attribute(it));
     let (body, encoding) = body_of(record.value_bytes());
     if let Some(encoding) = encoding {
         own.insert_text(ENCODING_ATTRIBUTE, encoding);
@@ -206,7 +181,14 @@ fn message<'a>(input: &Receive, account: &Account, queue: &Queue, job: &'a Job) 
         &input.message_system_attribute_names,
     ];
     if lists.into_iter().flatten().any(|names| !names.is_empty()) {
-        attributes = system_attributes(account, queue, job, &headers, &origin, id);
+        attributes = system_attributes(
+            account,
+            queue,
+            job,
+            &headers,
+            &origin,
+            first_received_ms(job, worked),
+        );
         attributes.retain(|name, _| input.wants_system_attribute(name));
     }
     Message {
@@ -238,20 +220,35 @@ fn body_of(value: Option<Cow<'_, [u8]>>) -> (Cow<'_, str>, Option<&'static str>)
     }
 }
 
+/// Coordinators keep this time only from feature level 11 on.
+fn first_received_ms(job: &Job, worked: &Worked) -> i64 {
+    let mut times = worked.taken.iter().zip(&worked.first_received_ms);
+    let found = times.find(|((receipt, _), _)| *receipt == job.receipt);
+    found.map_or_else(crate::clock::trusted_ms, |(_, ms)| ms.cast_signed())
+}
+
 fn system_attributes(
     account: &Account,
     queue: &Queue,
     job: &Job,
     headers: &Headers,
-    origin: &Origin<'_>,
-    id: Uuid,
+    origin: &Origin,
+    first_received_ms: i64,
 ) -> BTreeMap<&'static str, String> {
-    let sent_ms = id.get_timestamp().map(|time| {
+    let text = |name: &str| text_of(headers, name).map(str::to_owned);
+    let id = id_of(origin, headers);
+    let sent_ms = id.get_timestamp().and_then(|time| {
         let (seconds, nanoseconds) = time.to_unix();
-        Duration::new(seconds, nanoseconds).as_millis()
+        i64::try_from(Duration::new(seconds, nanoseconds).as_millis()).ok()
     });
-    let sent_ms = sent_ms.map_or_else(|| origin.timestamp_ms.to_string(), |ms| ms.to_string());
-    let receives = job.attempt.saturating_add(origin.receives.unwrap_or(0));
+    let sent_ms = sent_ms.unwrap_or(origin.timestamp_ms);
+    let receives = job.attempt.saturating_add(origin.receives);
+    let failed_in = text(TOPIC_HEADER).filter(|_| is_dead_letter_in(headers, &queue.topic.name));
+
+    // A dead letter gets its id instead. Otherwise its queue would drop it as a duplicate if a
+    // program sent it back.
+    let deduplication_id =
+        text(DEDUPLICATION_HEADER).filter(|_| !headers.contains_key(TOPIC_ID_HEADER));
 
     // Listeners of FIFO queues fail on a message without these, which another protocol can publish.
     let or_id = |text: Option<String>| text.or_else(|| queue.is_fifo().then(|| id.to_string()));
@@ -261,25 +258,22 @@ fn system_attributes(
         .map(|key| body_of(Some(key.into())).0.into_owned());
     let all = [
         ("SenderId", Some(account.id().to_owned())),
-        ("SentTimestamp", Some(sent_ms)),
+        ("SentTimestamp", Some(sent_ms.to_string())),
         ("ApproximateReceiveCount", Some(receives.to_string())),
         (
             "ApproximateFirstReceiveTimestamp",
-            Some(crate::clock::trusted_ms().to_string()),
+            Some(first_received_ms.max(sent_ms).to_string()),
         ),
         ("MessageGroupId", or_id(key)),
-        (
-            "MessageDeduplicationId",
-            or_id(parsed(headers, DEDUPLICATION_HEADER)),
-        ),
+        ("MessageDeduplicationId", or_id(deduplication_id)),
         (
             "SequenceNumber",
             queue.is_fifo().then(|| sequence_number(job.receipt.offset)),
         ),
-        (TRACE_ATTRIBUTE, parsed(headers, TRACE_HEADER)),
+        (TRACE_ATTRIBUTE, text(TRACE_HEADER)),
         (
             "DeadLetterQueueSourceArn",
-            origin.receives.map(|_| account.arn(origin.topic)),
+            failed_in.map(|topic| account.arn(&topic)),
         ),
     ];
     all.into_iter()

@@ -9,12 +9,14 @@ use super::message::{
 use super::{SqsCall, milliseconds, respond, within};
 use crate::http::publish::json::NewRecord;
 use crate::http::publish::records::{Deduplication, publish_records};
+use crate::http::serve::call::header_text;
 use crate::service::access::authorization::Requires;
 use crate::service::publish::validation::is_validated;
 use crate::service::queue::sqs::Queue;
 use axum::response::Response;
 use data_encoding::HEXLOWER;
 use futures::future::join_all;
+use pubsub_core::limits::TRACE_HEADER_BYTES_MAX;
 use pubsub_core::record::ValueKind;
 use pubsub_core::wire::sqs::{DELAY_SECONDS, MESSAGE_BYTES};
 use ring::digest;
@@ -23,7 +25,9 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 
-const DEDUPLICATION_WINDOW_MS: u32 = 5 * 60_000;
+/// The HTTP header in which a sender passes its trace, unless a message has its own.
+const TRACE_ID_HEADER: &str = "x-amzn-trace-id";
+pub(super) const DEDUPLICATION_WINDOW_MS: u32 = 5 * 60_000;
 /// The longest message group id or deduplication id.
 const TOKEN_BYTES_MAX: usize = 128;
 
@@ -39,6 +43,32 @@ pub(super) struct Outgoing {
     message_system_attributes: Option<WireAttributes>,
     message_group_id: Option<String>,
     message_deduplication_id: Option<String>,
+}
+
+impl Outgoing {
+    /// Returns the size as SQS counts it.
+    fn bytes(&self) -> usize {
+        let attributes = self.message_attributes.iter().flatten();
+        let attribute_bytes: usize = attributes.map(|(name, it)| it.bytes(name)).sum();
+        self.message_body.as_ref().map_or(0, String::len) + attribute_bytes
+    }
+
+    /// Checks that a message for a FIFO queue has a group and can be deduplicated. Otherwise its
+    /// whole batch fails, so that no later message overtakes it.
+    fn check_for_fifo(&self, queue: &Queue, without_group: Kind) -> Outcome<()> {
+        if !queue.is_fifo() {
+            return Ok(());
+        }
+        if self.message_group_id.is_none() {
+            return Err(without_group.because("a FIFO queue needs the parameter MessageGroupId"));
+        }
+        if self.message_deduplication_id.is_none() && !queue.sqs().content_based_deduplication {
+            return Err(invalid(
+                "a FIFO queue needs a MessageDeduplicationId, or the attribute ContentBasedDeduplication",
+            ));
+        }
+        Ok(())
+    }
 }
 
 #[derive(Clone, Serialize)]
@@ -66,8 +96,6 @@ struct Message {
     group: Option<String>,
     headers: Vec<u8>,
     body: String,
-    /// The size as SQS counts it.
-    bytes: usize,
     delay_ms: u64,
     deduplication_key: Option<String>,
     /// The response, which lacks the id unless the message is delayed.
@@ -75,11 +103,12 @@ struct Message {
 }
 
 impl Message {
-    fn parse(queue: &Queue, outgoing: Outgoing) -> Outcome<Self> {
+    /// The message must have passed [`Outgoing::check_for_fifo`].
+    fn parse(queue: &Queue, outgoing: Outgoing, trace: Option<&str>) -> Outcome<Self> {
+        let bytes = outgoing.bytes();
         let body = checked_body(outgoing.message_body)?;
         let attributes = Attributes::parse(outgoing.message_attributes)?;
         let system = Attributes::parse(outgoing.message_system_attributes)?;
-        let bytes = body.len() + attributes.bytes();
         let bytes_max = queue
             .sqs()
             .max_message_bytes
@@ -90,13 +119,15 @@ impl Message {
             )));
         }
 
-        let mut headers = attributes.to_headers();
-        if let Some(trace) = system.only_text(TRACE_ATTRIBUTE) {
-            headers.insert(TRACE_HEADER.to_owned(), trace.into());
-        } else if !system.is_empty() {
+        let own_trace = system.only_text(TRACE_ATTRIBUTE);
+        if own_trace.is_none() && !system.is_empty() {
             return Err(invalid(format!(
                 "the only system attribute is {TRACE_ATTRIBUTE}, a String"
             )));
+        }
+        let mut headers = attributes.to_headers();
+        if let Some(trace) = own_trace.or(trace) {
+            headers.insert(TRACE_HEADER.to_owned(), trace.into());
         }
 
         let delay_ms = delay_ms(queue, outgoing.delay_seconds)?;
@@ -130,7 +161,6 @@ impl Message {
             },
             group,
             body,
-            bytes,
             delay_ms,
             deduplication_key,
         })
@@ -165,7 +195,7 @@ fn checked_body(body: Option<String>) -> Outcome<String> {
     }
 }
 
-fn checked_token(name: &str, token: Option<String>) -> Outcome<Option<String>> {
+pub(super) fn checked_token(name: &str, token: Option<String>) -> Outcome<Option<String>> {
     let is_valid = |token: &String| {
         (1..=TOKEN_BYTES_MAX).contains(&token.len())
             && token.bytes().all(|it| it.is_ascii_graphic())
@@ -205,34 +235,19 @@ fn deduplication<'a>(
         };
     }
 
-    let missing = || Kind::MissingParameter.because("a FIFO queue needs a MessageGroupId");
-    let group = group.ok_or_else(missing)?;
-    let scope = if queue.sqs().deduplication_per_group {
-        group
-    } else {
-        ""
-    };
-    let id = match given {
-        Some(id) => id,
-        None if queue.sqs().content_based_deduplication => {
-            HEXLOWER.encode(digest::digest(&digest::SHA256, body.as_bytes()).as_ref())
-        }
-        None => {
-            return Err(invalid(
-                "a FIFO queue needs a MessageDeduplicationId, or the attribute ContentBasedDeduplication",
-            ));
-        }
-    };
-    Ok(Some((scope, id)))
+    let scope = group.filter(|_| queue.sqs().deduplication_per_group);
+    let id = given.unwrap_or_else(|| {
+        HEXLOWER.encode(digest::digest(&digest::SHA256, body.as_bytes()).as_ref())
+    });
+    Ok(Some((scope.unwrap_or_default(), id)))
 }
 
 impl SqsCall<'_> {
-    pub(super) async fn send(&self, mut outgoing: Outgoing) -> Outcome<Response> {
-        let missing = || Kind::MissingParameter.because("the request needs a QueueUrl");
-        let url = outgoing.queue_url.take().ok_or_else(missing)?;
-        let queue = self.queue_to_send(&url).await?;
+    pub(super) async fn send(&self, outgoing: Outgoing) -> Outcome<Response> {
+        let queue = self.queue_to_send(&outgoing.queue_url).await?;
+        outgoing.check_for_fifo(&queue, Kind::MissingParameter)?;
 
-        let message = Message::parse(&queue, outgoing)?;
+        let message = Message::parse(&queue, outgoing, self.trace())?;
         self.admit(&queue, [&message])?;
         respond(&self.publish(&queue, &[&message]).await?[0])
     }
@@ -241,10 +256,11 @@ impl SqsCall<'_> {
         let queue = self.queue_to_send(&batch.queue_url).await?;
         let entries = batch.entries.unwrap_or_default();
         let ids = checked_ids(entries.iter().map(|entry| &entry.id))?;
+        for entry in &entries {
+            entry.check_for_fifo(&queue, Kind::InvalidParameterValue)?;
+        }
 
-        let parsed = entries.into_iter().map(|it| Message::parse(&queue, it));
-        let parsed: Vec<Outcome<Message>> = parsed.collect();
-        let bytes: usize = parsed.iter().flatten().map(|message| message.bytes).sum();
+        let bytes: usize = entries.iter().map(Outgoing::bytes).sum();
         if bytes > *MESSAGE_BYTES.end() as usize {
             let message = format!(
                 "the batch has {bytes} bytes; the limit is {}",
@@ -252,6 +268,9 @@ impl SqsCall<'_> {
             );
             return Err(Kind::BatchRequestTooLong.because(message));
         }
+
+        let parse = |entry| Message::parse(&queue, entry, self.trace());
+        let parsed: Vec<Outcome<Message>> = entries.into_iter().map(parse).collect();
         self.admit(&queue, parsed.iter().flatten())?;
 
         let outcomes = match queue.is_fifo() {
@@ -261,11 +280,18 @@ impl SqsCall<'_> {
         respond_each(ids, outcomes)
     }
 
-    async fn queue_to_send(&self, url: &str) -> Outcome<Queue> {
+    async fn queue_to_send(&self, url: &Option<String>) -> Outcome<Queue> {
         let (_, queue) = self.queue(url).await?;
         self.cx()
             .screen(Requires::Publish, Some(queue.name()), None)?;
         Ok(queue)
+    }
+
+    fn trace(&self) -> Option<&str> {
+        let trace = header_text(&self.whole.headers, TRACE_ID_HEADER);
+        (1..=TRACE_HEADER_BYTES_MAX)
+            .contains(&trace.len())
+            .then_some(trace)
     }
 
     fn admit<'a>(&self, queue: &Queue, all: impl IntoIterator<Item = &'a Message>) -> Outcome<()> {

@@ -1,19 +1,22 @@
 //! Work queues as SQS clients use them: by one name, for a topic and its group.
 
 pub(crate) mod admin;
+pub(crate) mod moves;
 
-use super::{Delivery, mark_ambiguous, take, work};
+use super::{Delivery, Job, mark_ambiguous, take_or_receive, work};
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, topic_not_found};
 use crate::service::topics::Topic;
 use pubsub_core::control::image::Image;
-use pubsub_core::group::work::{Receipt, Verdicts};
+use pubsub_core::feature::Feature;
+use pubsub_core::group::work::{Receipt, Receive, Verdicts, hash_of_key};
 use pubsub_core::ids::GroupId;
-use pubsub_core::sqs::group_of;
+use pubsub_core::sqs::{Origin, group_of};
 use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::sqs::{SqsCredentials, SqsQueue, is_fifo};
 use pubsub_core::wire::work::{AckBody, TakeBody};
+use serde_json::{Map, Value};
 
 /// The last error of a job whose consumer has set its visibility timeout to zero.
 const MADE_VISIBLE: &str = "the consumer made the message visible again";
@@ -52,6 +55,29 @@ impl Queue {
     pub(crate) fn is_fifo(&self) -> bool {
         is_fifo(self.name())
     }
+
+    /// Returns where one of the queue's messages was first stored.
+    pub(crate) fn origin(&self, job: &Job, headers: &Map<String, Value>) -> Origin {
+        let place = (job.receipt.partition, job.receipt.offset);
+        Origin::of(&self.topic.name, place, job.record().timestamp_ms, headers)
+    }
+}
+
+/// What a consumer asks for.
+#[derive(Clone, Copy)]
+pub(crate) struct Wanted<'a> {
+    pub(crate) jobs_max: u32,
+    pub(crate) wait_ms: u64,
+    /// Replaces the queue's visibility timeout.
+    pub(crate) timeout_ms: Option<u64>,
+    /// A request with the same id gets the same messages again.
+    pub(crate) attempt_id: Option<&'a str>,
+}
+
+/// Returns whether every broker encrypts the records that it stores.
+pub(crate) fn is_encrypted(service: &Service) -> bool {
+    let image = service.current_image();
+    image.is_some_and(|image| image.brokers.values().all(|it| it.sealed == Some(true)))
 }
 
 /// Returns a queue on which the caller has any permission.
@@ -86,21 +112,29 @@ pub(crate) async fn list(service: &Service, cx: &Context) -> ServiceResult<Vec<Q
     Ok(queues.collect())
 }
 
-/// Waits for jobs. `timeout_ms` replaces the queue's visibility timeout.
+/// Waits for jobs. Those of one group in a FIFO queue are together, and in order.
 pub(crate) async fn receive(
     service: &Service,
     cx: &Context,
     queue: &Queue,
-    jobs_max: u32,
-    wait_ms: u64,
-    timeout_ms: Option<u64>,
+    wanted: Wanted<'_>,
 ) -> ServiceResult<Delivery> {
-    let timeout_ms = timeout_ms.or(queue.sqs().stays_visible.then_some(0));
+    let timeout_ms = wanted.timeout_ms.or(queue.sqs().stays_visible.then_some(0));
     let mut request = TakeBody::new(AckBody::new(queue.name(), queue.group.clone()));
-    request.max_records = Some(jobs_max);
-    request.timeout_ms = Some(wait_ms);
+    request.max_records = Some(wanted.jobs_max);
+    request.timeout_ms = Some(wanted.wait_ms);
     request.ack_wait_ms = timeout_ms.filter(|ms| *ms > 0);
-    let delivery = take(service, cx, request).await?;
+
+    cx.may_consume(queue.name(), Some(&queue.group))?;
+    let receive = service.adopts(Feature::Release0_6).await.then(|| Receive {
+        takes_runs: queue.is_fifo(),
+        attempt_id: wanted.attempt_id.map(|id| hash_of_key(id.as_bytes())),
+        ..Receive::default()
+    });
+    let mut delivery = take_or_receive(service, cx, request, receive).await?;
+    if queue.is_fifo() {
+        delivery.jobs.sort_by_key(|job| job.receipt.delivery);
+    }
 
     if timeout_ms == Some(0) && !delivery.jobs.is_empty() {
         let receipts = delivery.jobs.iter().map(|job| job.receipt).collect();
@@ -109,18 +143,23 @@ pub(crate) async fn receive(
     Ok(delivery)
 }
 
-/// Acknowledges jobs. A receipt that the queue does not know has no effect.
+/// Acknowledges jobs. A FIFO queue returns the receipts that have expired. Any other queue accepts
+/// those, and ignores the receipts that it does not know.
 pub(crate) async fn delete(
     service: &Service,
     cx: &Context,
     queue: &Queue,
     receipts: Vec<Receipt>,
-) -> ServiceResult<()> {
-    let verdicts = Verdicts {
-        delete: receipts,
-        ..Verdicts::default()
-    };
-    report(service, cx, queue, verdicts).await.map(drop)
+) -> ServiceResult<Vec<Receipt>> {
+    let mut verdicts = Verdicts::default();
+    if queue.is_fifo() {
+        verdicts.done = receipts;
+        return report(service, cx, queue, verdicts).await;
+    }
+
+    verdicts.delete = receipts;
+    report(service, cx, queue, verdicts).await?;
+    Ok(Vec::new())
 }
 
 /// Restarts the timeout of jobs in flight. Returns the receipts that have expired.
@@ -143,7 +182,8 @@ pub(crate) async fn change_visibility(
     report(service, cx, queue, verdicts).await
 }
 
-async fn report(
+/// Applies outcomes, and returns the receipts that have expired.
+pub(crate) async fn report(
     service: &Service,
     cx: &Context,
     queue: &Queue,

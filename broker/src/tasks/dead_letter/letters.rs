@@ -13,6 +13,7 @@ use pubsub_core::group::work::dead_letters::{
 use pubsub_core::ids::{LeaderEpoch, Offset, TopicName};
 use pubsub_core::limits::REDRIVE_BATCH_BYTES;
 use pubsub_core::record::{Batch, BatchBuilder, BatchError, KafkaForm, Record, ValueKind};
+use pubsub_core::sqs::{self, ORIGIN_HEADER, Origin};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
@@ -103,22 +104,26 @@ impl Letters {
 }
 
 /// Builds the dead letter for a failed record: a copy of the record, with headers that describe the
-/// failure. Returns `None` if `topic` is a dead-letter topic and the record is already one of its
-/// dead letters.
+/// failure. Returns `None` if `entry` is a dead-letter topic and the record is already one of its
+/// dead letters, unless that is an SQS queue with a dead-letter queue of its own.
 pub(super) fn copy(
     dead_letter: &DeadLetter,
-    topic: &TopicName,
+    entry: &TopicEntry,
     record: &Record<'_>,
     form: Option<&KafkaForm>,
     may_be_large: bool,
     warnings: &Cooldown,
 ) -> Option<Batch> {
+    let topic = &entry.name;
     let headers: Map<String, Value> = serde_json::from_slice(record.headers).unwrap_or_default();
+
     // A record counts as a dead letter only in the dead-letter topic that its headers refer to. In
     // any other topic it is an ordinary job, even with dead-letter headers. A redriven job has them,
     // and a publisher may have copied them.
     let is_redriven = dead_letter.redriven_from.is_some();
-    if !is_redriven && is_dead_letter_in(&headers, topic) {
+    let is_letter = !is_redriven && is_dead_letter_in(&headers, topic);
+    let is_message = sqs::group_of(entry).as_ref() == Some(&dead_letter.group);
+    if is_letter && !(is_message && dead_letter.to.is_some()) {
         return None;
     }
 
@@ -127,6 +132,13 @@ pub(super) fn copy(
     if is_redriven {
         added.retain(|(name, _)| !ORIGIN_HEADERS.contains(name));
     }
+
+    let origin = (is_message && (is_letter || is_redriven)).then(|| {
+        let place = (dead_letter.place.partition, dead_letter.offset);
+        let origin = Origin::of(topic, place, record.timestamp_ms, &headers);
+        serde_json::to_string(&origin).expect("plain data")
+    });
+    added.push((ORIGIN_HEADER, origin));
 
     // With the dead-letter headers, the copy may exceed the record size limit, but it must still
     // fit in a batch. If it does not, omit those headers. A copy gets that large only if escaped

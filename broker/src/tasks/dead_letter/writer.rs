@@ -168,7 +168,7 @@ impl Writer {
                 let form = page.forms.get(&letter.offset);
                 let may_be_large = self.service.reaches(Feature::LargeRecords);
                 let warnings = &self.warnings;
-                copy(letter, &topic.name, &record, form, may_be_large, warnings)
+                copy(letter, &topic.entry, &record, form, may_be_large, warnings)
             }
             // The record is missing although its offset is not below the log start, so compaction
             // removed it. Write a dead letter that reports the removal.

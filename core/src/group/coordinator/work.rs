@@ -136,6 +136,15 @@ impl Work {
             return next.reply_idempotent(ticket, Ok(GroupReply::Worked(worked)));
         };
 
+        let topic = self.topics.get_mut(&id);
+        if let Some(worked) = topic.and_then(|topic| topic.repeat(now, take)) {
+            for (receipt, _) in &worked.taken {
+                self.changed.insert((id.clone(), receipt.partition));
+            }
+            let worked = Worked { refused, ..worked };
+            return next.reply_idempotent(ticket, Ok(GroupReply::Worked(worked)));
+        }
+
         // Only after the verdicts, so that idle workers cannot make finished jobs time out.
         if !self.has_place_for_worker(&request.group) {
             return next.reply_idempotent(ticket, Err(GroupError::Unavailable));

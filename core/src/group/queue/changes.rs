@@ -7,6 +7,7 @@
 //! and without that log it restores everything.
 
 use super::dense::DenseMap;
+use super::receives::{Attempt, Receives};
 use super::redriven::Letters;
 use super::{Open, Queue, State};
 use crate::Mono;
@@ -98,6 +99,17 @@ pub(in crate::group) struct Changes {
     /// Ranges that become unfinished before `done` applies: first offset and exclusive end.
     #[serde(rename = "u", skip_serializing_if = "Vec::is_empty")]
     reopened: Vec<(Offset, Offset)>,
+    /// Runs of jobs that SQS clients have received: the first offset, the number of jobs, and the
+    /// time of their first receive. This field and the next two require `Feature::Release0_6`.
+    #[serde(rename = "i", skip_serializing_if = "Vec::is_empty")]
+    received: Vec<(Offset, u64, u64)>,
+    /// The jobs in `out` whose receive can be repeated: the offset, the receive's id, and whether
+    /// it was repeated.
+    #[serde(rename = "a", skip_serializing_if = "Vec::is_empty")]
+    repeatable: Vec<(Offset, u64, bool)>,
+    /// The jobs that wait for an earlier open job with their key.
+    #[serde(rename = "b", skip_serializing_if = "Vec::is_empty")]
+    followers: Vec<Offset>,
 }
 
 impl Changes {
@@ -115,9 +127,16 @@ impl Changes {
             true => &mut self.chosen,
             false => &mut self.granted,
         };
-        match runs.last_mut() {
-            Some((from, count, ms)) if *from + *count == offset && *ms == granted_ms => *count += 1,
-            _ => runs.push((offset, 1, granted_ms)),
+        add_to_runs(runs, offset, granted_ms);
+    }
+
+    fn note_receive(&mut self, offset: Offset, receives: &Receives) {
+        if let Some(first_ms) = receives.first_ms.get(&offset) {
+            add_to_runs(&mut self.received, offset, *first_ms);
+        }
+        if let Some(attempt) = receives.attempt(offset) {
+            self.repeatable
+                .push((offset, attempt.id, attempt.is_repeated));
         }
     }
 
@@ -127,6 +146,9 @@ impl Changes {
         }
         if open.is_cancelled {
             self.cancelled.push(offset);
+        }
+        if open.follows {
+            self.followers.push(offset);
         }
 
         let Open {
@@ -198,6 +220,14 @@ impl Changes {
     }
 }
 
+/// Adds an offset to runs of consecutive offsets that have the same time.
+fn add_to_runs(runs: &mut Vec<(Offset, u64, u64)>, offset: Offset, time_ms: u64) {
+    match runs.last_mut() {
+        Some((from, count, ms)) if *from + *count == offset && *ms == time_ms => *count += 1,
+        _ => runs.push((offset, 1, time_ms)),
+    }
+}
+
 impl Queue {
     /// Writes the log records that store this queue's changes since the previous call. If the queue
     /// has no log record yet, they store its full state.
@@ -260,6 +290,7 @@ impl Queue {
             let mut errors = BTreeMap::<&str, Vec<Offset>>::new();
             for (offset, open, with_error) in jobs.by_ref().take(WORK_OPEN_MAX) {
                 record.note(now, offset, open);
+                record.note_receive(offset, &self.receives);
                 if let Some(text) = open.error().filter(|_| with_error) {
                     errors.entry(text).or_default().push(offset);
                 }
@@ -360,6 +391,7 @@ impl Queue {
             let end = from.saturating_add(count);
             self.finish_quietly(from, end);
             while let Some((&offset, _)) = self.open.first_in(from..end) {
+                self.receives.forget(offset);
                 let closed = self.open.remove(&offset);
                 self.errors.release(closed.and_then(|open| open.error));
             }
@@ -397,6 +429,12 @@ impl Queue {
                 open.is_cancelled = true;
             }
         }
+        for offset in changes.followers {
+            if let Some(open) = self.open.get_mut(&offset) {
+                open.follows = true;
+            }
+        }
+        self.replay_receives(&changes.received, &changes.repeatable);
 
         // A full-state record may leave some of its error messages to follow-up records. The
         // coordinator may have failed before writing those. So a job that has no message now keeps
@@ -427,6 +465,26 @@ impl Queue {
         }
     }
 
+    fn replay_receives(
+        &mut self,
+        received: &[(Offset, u64, u64)],
+        repeatable: &[(Offset, u64, bool)],
+    ) {
+        for &(from, count, first_ms) in received {
+            for offset in from..from.saturating_add(count) {
+                self.receives.first_ms.insert(offset, first_ms);
+            }
+        }
+        for &(offset, id, is_repeated) in repeatable {
+            let attempt = Attempt {
+                id,
+                since: 0,
+                is_repeated,
+            };
+            self.receives.begin_attempt(offset, attempt);
+        }
+    }
+
     fn replay_history(&mut self, changes: &Changes) {
         if let Some((start, replay_end)) = changes.history {
             let history = self.history.get_or_insert_default();
@@ -445,6 +503,7 @@ impl Queue {
         let first = self.first_delivery.get_or_insert(job.delivery);
         *first = job.delivery.min(*first);
 
+        self.receives.end_attempt(offset);
         job.error = self.open.get_mut(&offset).and_then(|it| it.error.take());
         self.open.insert(offset, job);
     }
@@ -458,6 +517,7 @@ impl Queue {
             "a queue has no timers until its replay ends"
         );
 
+        self.receives.begin(now);
         for (offset, open) in self.open.iter_mut() {
             let timeout_ms = open.grant_again(ack_wait_ms);
             open.until += now;

@@ -1,9 +1,11 @@
 //! Chooses the jobs that a worker gets from one partition, and reserves them.
 
+use super::backlog::Key;
 use super::ready::{Candidate, Kind};
 use super::suspects::Holding;
 use super::{Open, Queue, State};
 use crate::Mono;
+use crate::group::work::Receive;
 use crate::ids::Offset;
 
 /// A job that is being delivered to a worker.
@@ -29,6 +31,8 @@ pub(in crate::group) struct Terms {
     /// milliseconds since the Unix epoch. Newer keyed records are not delivered yet, because an
     /// older record with the same key may still be unscanned. See [`Queue::horizon_ms`].
     pub(in crate::group) horizon_ms: Option<u64>,
+    /// Set for an SQS client, with the current time.
+    pub(in crate::group) receive: Option<Receive>,
 }
 
 impl Queue {
@@ -57,13 +61,15 @@ impl Queue {
         terms: &Terms,
         deliveries: &mut u64,
     ) -> Option<Handed> {
-        let next = [Kind::Alone, Kind::Isolated].map(|kind| self.next(kind, terms));
-        let lone = next.into_iter().flatten();
-        let lone = lone.min_by_key(|job| (job.load, job.offset))?;
+        if terms.receive.is_some() {
+            return None;
+        }
+        let lone = self.first_of(&[Kind::Alone, Kind::Isolated], terms)?;
 
         self.lone_next = !self.lone_next;
         let chosen = choose(Some(lone), self.next_ordinary(terms), self.lone_next)?;
-        (chosen.offset == lone.offset).then(|| self.hand_out(lone, terms, deliveries))
+        (chosen.offset == lone.offset)
+            .then(|| self.hand_out(lone.offset, lone.key, terms, deliveries))
     }
 
     /// Takes up to `jobs_max` jobs, alternating between retries and new jobs. Skips the jobs that
@@ -79,14 +85,22 @@ impl Queue {
             && let Some(job) = self.next_ordinary(terms)
         {
             self.retries_next = !self.open.contains_key(&job.offset);
-            taken.push(self.hand_out(job, terms, deliveries));
+            taken.push(self.hand_out(job.offset, job.key, terms, deliveries));
         }
         taken
     }
 
     fn next_ordinary(&self, terms: &Terms) -> Option<Candidate> {
-        let [failed, new] = [Kind::Again, Kind::New].map(|kind| self.next(kind, terms));
-        choose(failed, new, self.retries_next)
+        let failed = match terms.receive {
+            Some(_) => self.first_of(&[Kind::Again, Kind::Alone, Kind::Isolated], terms),
+            None => self.next(Kind::Again, terms),
+        };
+        choose(failed, self.next(Kind::New, terms), self.retries_next)
+    }
+
+    fn first_of(&self, kinds: &[Kind], terms: &Terms) -> Option<Candidate> {
+        let next = kinds.iter().filter_map(|kind| self.next(*kind, terms));
+        next.min_by_key(|job| (job.load, job.offset))
     }
 
     fn next(&self, kind: Kind, terms: &Terms) -> Option<Candidate> {
@@ -119,8 +133,13 @@ impl Queue {
     }
 
     /// Reserves a job for a worker under a new delivery number.
-    fn hand_out(&mut self, job: Candidate, terms: &Terms, deliveries: &mut u64) -> Handed {
-        let Candidate { offset, key, .. } = job;
+    pub(super) fn hand_out(
+        &mut self,
+        offset: Offset,
+        key: Key,
+        terms: &Terms,
+        deliveries: &mut u64,
+    ) -> Handed {
         debug_assert!(
             !self.is_finished(offset),
             "W1: a finished record is not delivered"
@@ -135,8 +154,9 @@ impl Queue {
         // On a job's first delivery, insert it as if it were waiting for redelivery, but mark it
         // `untried`. The code below can then treat first deliveries and redeliveries alike.
         let kind = self.ready.remove(offset);
-        self.has_redelivered |= kind != Some(Kind::New);
-        if kind == Some(Kind::New) {
+        let is_new = !self.open.contains_key(&offset);
+        self.has_redelivered |= !is_new;
+        if is_new {
             self.leave_backlog(offset, key);
             let open = Open {
                 key,
@@ -173,11 +193,14 @@ impl Queue {
             }
             _ => {}
         }
-        Handed {
+
+        let job = Handed {
             offset,
             delivery,
             attempt,
-        }
+        };
+        self.note_receive(job, terms);
+        job
     }
 }
 

@@ -48,6 +48,7 @@ impl Queue {
             return;
         };
         let unknown = std::mem::replace(&mut open.key, key);
+        let follows = open.follows;
         if open.state.is_out() {
             self.ready.add_in_flight(unknown, -1);
             self.ready.add_in_flight(key, 1);
@@ -55,6 +56,11 @@ impl Queue {
             self.ready.insert(kind, offset, key);
         }
         self.occupy(key);
+
+        if follows {
+            self.follow(offset, key);
+            self.advance_run(key);
+        }
     }
 
     /// Counts an open job against its key, if that key is ordered.
@@ -107,12 +113,20 @@ impl Queue {
             self.touched.push(key);
         }
 
-        while let Some(Scanned { offset, .. }) = self.backlog.first(key) {
-            let unfinished = self.next_unfinished(offset);
-            if unfinished == offset {
-                return self.ready.insert(Kind::New, offset, key);
+        if let Some(next) = self.next_record(key) {
+            self.ready.insert(Kind::New, next.offset, key);
+        }
+    }
+
+    /// Returns the first undelivered record of a key, after dropping the finished ones before it.
+    pub(super) fn next_record(&mut self, key: Key) -> Option<Scanned> {
+        loop {
+            let record = self.backlog.first(key)?;
+            let unfinished = self.next_unfinished(record.offset);
+            if unfinished == record.offset {
+                return Some(record);
             }
-            self.backlog.remove(key, offset..unfinished);
+            self.backlog.remove(key, record.offset..unfinished);
         }
     }
 

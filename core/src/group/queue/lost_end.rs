@@ -13,6 +13,7 @@ impl Queue {
         while let Some((&offset, _)) = self.open.first_in(end..) {
             self.unlist(offset);
             self.suspects.remove(offset);
+            self.receives.forget(offset);
             let lost = self.open.remove(&offset);
             self.errors.release(lost.and_then(|open| open.error));
         }

@@ -18,7 +18,11 @@ impl Queue {
     /// cancelled.
     pub(in crate::group) fn export(&self, now: Mono, empty: &Progress) -> Vec<Progress> {
         let mut ranges = self.finished_or_cancelled().into_iter();
-        let unfinished = self.open.iter().filter(|(_, open)| !open.is_cancelled);
+        // A follower is saved as a new job, which then waits for the earlier ones of its key.
+        let unfinished = self
+            .open
+            .iter()
+            .filter(|(_, open)| !open.is_cancelled && !open.follows);
         let mut retries = unfinished.filter_map(|(offset, open)| {
             let (attempts, wait_ms) = match open.state {
                 State::Out => (open.attempt.saturating_sub(1), 0),

@@ -34,6 +34,13 @@ impl Queue {
         (wanted && is_possible).then_some(self.seen)
     }
 
+    /// Returns whether fewer than `count` undelivered records are known, and the scan is about to
+    /// look for more.
+    pub(in crate::group) fn expects_up_to(&self, count: usize) -> bool {
+        let will_scan = self.is_peeking || self.next_peek().is_some();
+        self.backlog.len() < count && will_scan && !self.at_end && !self.unreachable
+    }
+
     /// Returns where the next peek can end, because many finished records or no jobs follow.
     pub(in crate::group) fn peek_end(&self) -> Option<Offset> {
         let mut ahead = self.done.range(self.seen + 1..).take(WORK_PEEK_RECORDS);
@@ -204,6 +211,7 @@ impl Queue {
 
         self.backlog = Backlog::default();
         self.open_keys = DenseMap::default();
+        self.followers.clear();
         self.copies.clear();
         self.touched.clear();
         self.ready.reset(rules);
@@ -211,6 +219,13 @@ impl Queue {
             open.key = Key::NONE;
             if open.state.is_out() {
                 self.ready.add_in_flight(Key::NONE, 1);
+            }
+        }
+
+        if !rules.ordered {
+            let followers = self.open.iter().filter(|(_, open)| open.follows);
+            for offset in followers.map(|(offset, _)| *offset).collect::<Vec<_>>() {
+                self.stop_following(offset);
             }
         }
     }
@@ -297,6 +312,8 @@ impl Queue {
             .map(|(offset, _)| *offset)
             .collect();
         for offset in open {
+            // The scan will never find this job's key.
+            self.stop_following(offset);
             self.finish(from, offset);
             from = offset + 1;
         }

@@ -2,13 +2,13 @@
 
 #![allow(clippy::unwrap_used)]
 
-use super::{Changes, Handling, KeyRules, Queue, Terms};
+use super::{Changes, Handling, KeyRules, Queue, Terms, take_run};
 use crate::group::work::jobs::Cancellation;
 use crate::group::work::{Found, Receipt, Settings};
 use crate::ids::Offset;
 use proptest::collection::vec;
 use proptest::prelude::*;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const RECORDS: Offset = 60;
 
@@ -23,7 +23,8 @@ enum Job {
 #[derive(Clone, Debug)]
 enum Step {
     Scan,
-    Take,
+    /// Takes a job, and at most this many of those that follow it.
+    Take(usize),
     Report(usize, Handling<'static>),
     TimeOut,
     Cancel(Offset),
@@ -42,7 +43,8 @@ fn step() -> impl Strategy<Value = Step> {
     let handling = prop_oneof![Just(Handling::Done), Just(Handling::Back), Just(retry)];
     prop_oneof![
         20 => Just(Step::Scan),
-        30 => Just(Step::Take),
+        20 => Just(Step::Take(0)),
+        10 => (1..5_usize).prop_map(Step::Take),
         15 => (0..20_usize, handling).prop_map(|(pick, it)| Step::Report(pick, it)),
         1 => Just(Step::TimeOut),
         3 => (0..RECORDS).prop_map(Step::Cancel),
@@ -61,6 +63,8 @@ struct Model {
     now: u64,
     keys: BTreeMap<Offset, Option<u64>>,
     jobs: BTreeMap<Offset, Job>,
+    /// The jobs that were delivered behind another since the queue is ordered.
+    followers: BTreeSet<Offset>,
 }
 
 impl Model {
@@ -87,15 +91,15 @@ impl Model {
 
         match self.jobs[&offset] {
             _ if is_limited && self.load(offset) >= limit => false,
-            Job::New => !self
+            Job::Due if !self.followers.contains(&offset) => true,
+            Job::New | Job::Due => !self
                 .of_same_key(offset)
                 .any(|(other, job)| *other < offset && blocks(job)),
-            Job::Due => true,
             Job::InFlight(_) | Job::Finished => false,
         }
     }
 
-    fn take(&mut self) {
+    fn take(&mut self, followers_max: usize) {
         let terms = Terms {
             now: self.now,
             ack_wait_ms: self.settings.ack_wait_ms,
@@ -121,6 +125,44 @@ impl Model {
         }
         let receipt = (0, job.offset, job.delivery).into();
         self.jobs.insert(job.offset, Job::InFlight(receipt));
+        self.take_followers(job.offset, followers_max, &terms);
+    }
+
+    fn take_followers(&mut self, head: Offset, jobs_max: usize, terms: &Terms) {
+        let mut queues = BTreeMap::from([(0, std::mem::take(&mut self.queue))]);
+        let run = take_run(&mut queues, (0, head), jobs_max, terms, &mut 0);
+        self.queue = queues.remove(&0).unwrap();
+
+        let is_leader = |(offset, job): (&Offset, &Job)| {
+            matches!(job, Job::InFlight(_) | Job::Due) && !self.followers.contains(offset)
+        };
+        let has_run = self.settings.ordered
+            && self.keys[&head].is_some()
+            && !self
+                .of_same_key(head)
+                .any(|it| *it.0 != head && is_leader(it));
+        let expected: Vec<Offset> = self
+            .of_same_key(head)
+            .filter(|(offset, job)| has_run && **offset > head && **job != Job::Finished)
+            .take_while(|(_, job)| !matches!(job, Job::InFlight(_)))
+            .map(|(offset, _)| *offset)
+            .take(jobs_max)
+            .collect();
+
+        let offsets: Vec<Offset> = run.iter().map(|job| job.offset).collect();
+        assert!(
+            expected.starts_with(&offsets),
+            "{offsets:?} is not in {expected:?}"
+        );
+        assert!(
+            self.queue.seen < RECORDS || offsets == expected,
+            "a follower is withheld"
+        );
+        for job in run {
+            let receipt = (0, job.offset, job.delivery).into();
+            self.jobs.insert(job.offset, Job::InFlight(receipt));
+            self.followers.insert(job.offset);
+        }
     }
 
     fn scan(&mut self) {
@@ -149,7 +191,7 @@ impl Model {
         let receipts = self.receipts();
         match step {
             Step::Scan => self.scan(),
-            Step::Take => self.take(),
+            Step::Take(followers_max) => self.take(followers_max),
             Step::Report(pick, handling) if !receipts.is_empty() => {
                 let receipt = receipts[pick % receipts.len()];
                 assert!(
@@ -175,6 +217,7 @@ impl Model {
                 self.jobs.extend((0..start).map(|at| (at, Job::Finished)));
             }
             Step::Configure(ordered, fair, limit) => {
+                self.followers.retain(|_| ordered);
                 self.settings.ordered = ordered;
                 self.settings.fair = fair;
                 self.settings.max_in_flight_per_key = limit;
@@ -201,6 +244,7 @@ impl Model {
         let rules = KeyRules::of(&self.settings);
         if !self.queue.follows(rules) {
             self.queue.reset_peek(rules);
+            self.queue.pass_time(self.now, &self.settings);
         }
         self.queue.write_changes(self.now, |it| self.log.push(it));
 
@@ -232,7 +276,7 @@ proptest! {
 
         for _ in 0..RECORDS + 3 {
             model.apply(Step::Scan);
-            model.apply(Step::Take);
+            model.apply(Step::Take(0));
             model.apply(Step::Report(0, Handling::Done));
         }
         prop_assert_eq!((model.queue.floor, model.queue.bytes()), (RECORDS, 0));

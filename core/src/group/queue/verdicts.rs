@@ -148,6 +148,7 @@ impl Queue {
             // The job is no longer in flight and is already waiting for redelivery. This report is
             // therefore a duplicate or arrived too late, and is ignored.
             Handling::Retry { .. } | Handling::Back | Handling::Snooze { .. } if !is_out => {}
+            Handling::Back if self.is_repeated(offset) => {}
             Handling::Retry { reason, .. } if settings.is_last_attempt(attempt) => {
                 self.give_up(offset, reason, false);
             }
@@ -297,6 +298,7 @@ impl Queue {
                         self.wait(offset, until, true);
                     }
                 }
+                State::Waiting if open.follows => {}
                 State::Waiting => {
                     self.ready
                         .insert(kind_of_retry(settings, open), offset, open.key)

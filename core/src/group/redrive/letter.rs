@@ -132,6 +132,12 @@ impl Letter {
         let most = topic.config.record_bytes_max();
         if self.bytes() > most.min(KEY_AND_HEADERS_BYTES_MAX) {
             let (bytes, beside) = self.published_size().map_err(|_| too_large())?;
+            // The attributes of an SQS message can exceed the limit on headers.
+            let beside = if topic.config.sqs.is_some() {
+                0
+            } else {
+                beside
+            };
             check_record_size(&topic.name, most, bytes, beside)?;
         }
 

@@ -56,6 +56,7 @@ const SITUATIONS: &[&str] = &[
     "retention deletes finished jobs",
     "a share consumer acknowledges a job",
     "a FIFO message is sent again",
+    "several messages of a FIFO group are in flight",
     "an SQS dead letter is received",
     "a mirror is promoted",
     "a mirror is promoted by force",

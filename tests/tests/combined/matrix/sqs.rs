@@ -17,12 +17,13 @@ const CONSUME: Need = Need::Grants(&[READ], READ);
 const CHANGE: Need = Need::Grants(&[MANAGE], MANAGE);
 
 /// Each action with its need. [`Queue::input`] has the parameters of all of them.
-const ROWS: [(&str, Need); 18] = [
+const ROWS: [(&str, Need); 19] = [
     ("GetQueueUrl", SEE),
     ("ListQueues", SEE),
     ("ListDeadLetterSourceQueues", SEE),
     ("GetQueueAttributes", SEE),
     ("ListQueueTags", SEE),
+    ("ListMessageMoveTasks", SEE),
     ("SendMessage", SEND),
     ("SendMessageBatch", SEND),
     ("ReceiveMessage", CONSUME),
@@ -117,6 +118,10 @@ impl Queue {
         Ok(Self { name, handle })
     }
 
+    fn arn(&self) -> String {
+        format!("arn:aws:sqs:us-east-1:000000000000:{}", self.name)
+    }
+
     fn input(&self, action: &str) -> Value {
         let mut input = json!({
             "Id": "one",
@@ -131,6 +136,7 @@ impl Queue {
             "CreateQueue" => format!("{}.new", self.name).into(),
             _ => self.name.clone().into(),
         };
+        input["SourceArn"] = self.arn().into();
         input["AttributeNames"] = json!(["All"]);
         input["Attributes"] = json!({"VisibilityTimeout": "5", "DelaySeconds": "1"});
         input["Tags"] = json!({"added": "yes"});
@@ -315,8 +321,7 @@ async fn a_redrive_policy_needs_publish_on_its_target() -> Result<()> {
     let owner = owner(&world).await?;
     let source = Queue::create(&world, &owner).await?;
     let target = Queue::create(&world, &owner).await?;
-    let arn = format!("arn:aws:sqs:us-east-1:000000000000:{}", target.name);
-    let policy = json!({"deadLetterTargetArn": arn, "maxReceiveCount": 1}).to_string();
+    let policy = json!({"deadLetterTargetArn": target.arn(), "maxReceiveCount": 1}).to_string();
     let input = json!({"QueueUrl": source.name, "Attributes": {"RedrivePolicy": policy}});
 
     for (on_source, on_target, expected) in [
@@ -331,6 +336,44 @@ async fn a_redrive_policy_needs_publish_on_its_target() -> Result<()> {
         let client = Client::of(&Account::create_token(&world, &grants).await?).await?;
         let response = client.send(1, "SetQueueAttributes", &input).await?;
         assert_eq!(error_of(&response), expected, "{response}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_move_task_needs_read_and_manage_on_its_source_and_publish_on_its_destination()
+-> Result<()> {
+    let world = World::get().await;
+    let owner = owner(&world).await?;
+    let source = Queue::create(&world, &owner).await?;
+    let destination = Queue::create(&world, &owner).await?;
+    let policy = json!({"deadLetterTargetArn": source.arn()}).to_string();
+    let input = json!({"QueueUrl": destination.name, "Attributes": {"RedrivePolicy": policy}});
+    owner.call("SetQueueAttributes", &input).await?;
+
+    let input = json!({
+        "SourceArn": source.arn(),
+        "DestinationArn": destination.arn(),
+        "TaskHandle": format!("00000000-0000-0000-0000-000000000000/{}", source.name),
+    });
+    for (on_source, on_destination, of_cancel, of_start) in [
+        (READ, ALL, "AccessDenied", "AccessDenied"),
+        (MANAGE, ALL, "AccessDenied", "AccessDenied"),
+        (ALL, READ | MANAGE, "ResourceNotFound", "AccessDenied"),
+        (READ | MANAGE, PUBLISH, "ResourceNotFound", ""),
+    ] {
+        let grants = [
+            ("topics groups", source.name.as_str(), on_source),
+            ("topics", destination.name.as_str(), on_destination),
+        ];
+        let client = Client::of(&Account::create_token(&world, &grants).await?).await?;
+        for (action, expected) in [
+            ("CancelMessageMoveTask", of_cancel),
+            ("StartMessageMoveTask", of_start),
+        ] {
+            let response = client.send(1, action, &input).await?;
+            assert_eq!(error_of(&response), expected, "{action}: {response}");
+        }
     }
     Ok(())
 }

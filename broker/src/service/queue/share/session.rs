@@ -406,6 +406,7 @@ impl ShareConsumer {
                     wait_ms,
                     ack_wait_ms: None,
                     worker: Some(self.worker),
+                    receive: None,
                 },
             });
             let reader = Reader::Group(self.group.clone());

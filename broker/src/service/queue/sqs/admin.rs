@@ -18,12 +18,13 @@ use crate::service::read::offsets::ends_of;
 use crate::service::router::concurrency::concurrently;
 use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::control::Extras;
+use pubsub_core::feature::Feature;
 use pubsub_core::group::GroupDescription;
 use pubsub_core::group::requests;
 use pubsub_core::group::work::{OpenRecords, WorkingOn};
 use pubsub_core::limits::{WORK_ACK_WAIT_MS, WORK_ACK_WAIT_MS_DEFAULT};
 use pubsub_core::peer::{Change, TopicChange};
-use pubsub_core::sqs::{CHANGED_MEANWHILE, queue_defaults};
+use pubsub_core::sqs::queue_defaults;
 use pubsub_core::wire::admin::{TopicCreation, TopicPatch};
 use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::formats::{Validation, ValueFormat};
@@ -102,6 +103,21 @@ impl Settings {
     pub(crate) fn set_visibility_ms(&mut self, ms: u64) {
         self.sqs.stays_visible = ms == 0;
         self.ack_wait_ms = ms.max(WORK_ACK_WAIT_MS.0);
+    }
+
+    /// Takes from `other` what only changes how attributes read back.
+    fn keep_spelling_of(&mut self, other: &Self) {
+        self.sqs
+            .dead_letter_arn
+            .clone_from(&other.sqs.dead_letter_arn);
+        self.sqs.reports_unencrypted = other.sqs.reports_unencrypted;
+    }
+
+    /// Drops the spelling during an upgrade, because brokers before 0.6.0 accepted it too.
+    async fn fit_to_level(&mut self, service: &Service) {
+        if self.sqs.is_extended() && !service.adopts(Feature::Release0_6).await {
+            self.keep_spelling_of(&Self::of_new_queue());
+        }
     }
 
     fn of_group(&self) -> SqsPending {
@@ -205,6 +221,7 @@ pub(crate) async fn create<E: From<ServiceError>>(
     may_manage(cx, "topic.create", name)?;
     let mut wanted = Settings::of_new_queue();
     edit(&mut wanted)?;
+    wanted.fit_to_level(service).await;
     check(service, cx, name, &wanted).await?;
 
     let deadline = coordinator_deadline();
@@ -219,6 +236,7 @@ pub(crate) async fn create<E: From<ServiceError>>(
         let mut edited = found.clone();
         edit(&mut edited)?;
         edited.sets_redrive = false;
+        edited.keep_spelling_of(&found);
         if edited == found {
             return Ok(());
         }
@@ -304,6 +322,7 @@ pub(crate) async fn change<E: From<ServiceError>>(
         let found = Settings::of(&queue, &group.unwrap_or_default());
         let mut wanted = found.clone();
         edit(&mut wanted)?;
+        wanted.fit_to_level(service).await;
 
         check(service, cx, name, &wanted).await?;
         if store(service, cx, &queue, &found, wanted, deadline).await? {
@@ -383,6 +402,13 @@ async fn check(
             "queue {topic} enforces validation, so it takes no dead letters"
         ));
     }
+    let policy = target.sqs().redrive_allow_policy.as_ref();
+    let allowed = policy.and_then(|policy| policy.sources.as_ref());
+    if allowed.is_some_and(|sources| sources.iter().all(|it| it.topic != name)) {
+        return invalid(format!(
+            "the RedriveAllowPolicy of queue {topic} does not allow this queue as a source"
+        ));
+    }
     if is_fifo(topic) != is_fifo(name) {
         return invalid("a dead-letter queue must be FIFO exactly if its source is".to_owned());
     }
@@ -390,7 +416,7 @@ async fn check(
 }
 
 /// Alters a queue's topic. Returns `false` if the queue has changed since it was looked up.
-async fn alter(
+pub(super) async fn alter(
     service: &Service,
     cx: &Context,
     queue: &Queue,
@@ -406,7 +432,12 @@ async fn alter(
         ..Extras::default()
     });
     match admin::change(service, cx, change, deadline).await {
-        Err(error) if error.0.detail.to_string().contains(CHANGED_MEANWHILE) => Ok(false),
+        Err(error) if error.code() == ProblemCode::Conflict => {
+            let image = service.confirmed_image().await?;
+            let current = image.topics.get(&queue.topic.id);
+            let is_same = current.is_some_and(|it| it.config.sqs == queue.topic.entry.config.sqs);
+            if is_same { Err(error) } else { Ok(false) }
+        }
         outcome => outcome.map(|_| true),
     }
 }
@@ -491,7 +522,7 @@ async fn delete_group(service: &Service, cx: &Context, queue: &Queue) -> Service
 }
 
 /// Requires `manage` on both the topic and the group, so that no call stops halfway for lack of one.
-fn may_manage(cx: &Context, action: &str, name: &str) -> ServiceResult<()> {
+pub(super) fn may_manage(cx: &Context, action: &str, name: &str) -> ServiceResult<()> {
     let allowed = cx
         .may_manage_topic(name)
         .and_then(|()| cx.may_manage_group(name));
@@ -506,7 +537,7 @@ fn unsupported(detail: String) -> ServiceError {
     ServiceError::new(ProblemCode::Unsupported, detail)
 }
 
-fn contended(name: &str) -> ServiceError {
+pub(super) fn contended(name: &str) -> ServiceError {
     unavailable(format!(
         "other requests are changing queue {name}; try again"
     ))

@@ -9,7 +9,7 @@ use super::QueueId;
 use super::pacer::Pacer;
 use crate::Mono;
 use crate::control::Ticket;
-use crate::group::queue::{Handed, Holding, KeyOrder, KeyRules, Queue, Terms};
+use crate::group::queue::{Handed, Holding, KeyOrder, KeyRules, Queue, Terms, take_run};
 use crate::group::redrive::letter_partition;
 use crate::group::work::dead_letters::DeadLetterMode;
 use crate::group::work::{DeadLetter, Peek, Purpose, Receipt, Settings, Take, Worked};
@@ -130,7 +130,17 @@ impl Topic {
 
         let mut served = Vec::new();
         let mut passed = 0;
-        while let Some(&Taker { take, .. }) = self.takers.get(passed) {
+        while let Some(&Taker {
+            mut take, since, ..
+        }) = self.takers.get(passed)
+        {
+            if now < since + FIRST_PEEK_MS && self.expects_longer_run(take, conditions) {
+                break;
+            }
+            if let Some(receive) = &mut take.receive {
+                receive.at_ms += now.saturating_sub(since);
+            }
+
             let wanted = Wanted {
                 take,
                 only: None,
@@ -152,6 +162,40 @@ impl Topic {
         served
     }
 
+    /// Returns whether a take should wait for the scan. A run blocks its key, so the jobs that it
+    /// misses are out of the worker's reach until it has finished the others.
+    fn expects_longer_run(&self, take: Take, conditions: ScanConditions) -> bool {
+        let expects_more = |queue: &Queue| queue.expects_up_to(take.records_max as usize);
+        take.receive.is_some_and(|receive| receive.takes_runs)
+            && take.records_max > 1
+            && !conditions.is_memory_full
+            && self.queues.values().any(expects_more)
+    }
+
+    fn terms(&self, now: Mono, take: Take) -> Terms {
+        Terms {
+            now,
+            ack_wait_ms: take.ack_wait_ms.unwrap_or(self.settings.ack_wait_ms),
+            has_own_timeout: take.ack_wait_ms.is_some(),
+            worker: take.worker,
+            receive: take.receive,
+            ..Terms::default()
+        }
+    }
+
+    /// Returns the response to a take that repeats an earlier one, if that still holds jobs.
+    pub(super) fn repeat(&mut self, now: Mono, take: Take) -> Option<Worked> {
+        let id = take.receive?.attempt_id.filter(|_| !self.is_read_only)?;
+        let terms = self.terms(now, take);
+
+        let mut taken = Vec::new();
+        for (partition, queue) in &mut self.queues {
+            let jobs = queue.repeat(id, &terms).into_iter();
+            taken.extend(jobs.map(|job| with_receipt(*partition, job)));
+        }
+        (!taken.is_empty()).then(|| self.response(taken, &terms))
+    }
+
     /// Reserves jobs for one worker, as far as the group's settings allow.
     pub(super) fn reserve(
         &mut self,
@@ -163,12 +207,9 @@ impl Topic {
         self.pacer.pass_time(now, self.settings.rate);
         let take = wanted.take;
         let terms = Terms {
-            now,
-            ack_wait_ms: take.ack_wait_ms.unwrap_or(self.settings.ack_wait_ms),
-            has_own_timeout: take.ack_wait_ms.is_some(),
-            worker: take.worker,
             holding: wanted.holding,
             horizon_ms: self.horizon_ms(conditions),
+            ..self.terms(now, take)
         };
 
         let capacity = self.capacity();
@@ -188,6 +229,17 @@ impl Topic {
             self.turn = receipt.partition;
         }
 
+        self.response(taken, &terms)
+    }
+
+    fn response(&mut self, taken: Vec<(Receipt, u32)>, terms: &Terms) -> Worked {
+        let first_received = |(receipt, _): &(Receipt, u32)| {
+            let at_ms = terms.receive?.at_ms;
+            let queue = self.queues.get(&receipt.partition)?;
+            Some(queue.first_received_ms(receipt.offset).unwrap_or(at_ms))
+        };
+        let first_received_ms = taken.iter().filter_map(first_received).collect();
+
         // A result without jobs is not sent.
         let expired = if taken.is_empty() {
             Vec::new()
@@ -199,6 +251,7 @@ impl Topic {
             expired,
             ack_wait_ms: terms.ack_wait_ms,
             letter_topic: self.letter_topic(),
+            first_received_ms,
             ..Worked::default()
         }
     }
@@ -261,6 +314,7 @@ impl Topic {
         deliveries: &mut u64,
     ) -> Vec<(Receipt, u32)> {
         let fair = self.settings.fair;
+        let takes_runs = terms.receive.is_some_and(|receive| receive.takes_runs);
         let mut joined = 0;
         let mut turn_of = |partition: u32, queue: &Queue| {
             joined += 1;
@@ -282,29 +336,33 @@ impl Topic {
             let Some(queue) = self.queues.get_mut(&partition) else {
                 continue;
             };
-            let with_receipt = |job: Handed| {
-                let receipt = Receipt {
-                    partition,
-                    offset: job.offset,
-                    delivery: job.delivery,
-                };
-                (receipt, job.attempt)
-            };
 
             // A job that timed out may have crashed its worker. Deliver such a job on its own, so
             // that another crash cannot use up the attempts of other jobs.
             if taken.is_empty()
                 && let Some(job) = queue.take_alone(terms, deliveries)
             {
-                return vec![with_receipt(job)];
+                return vec![with_receipt(partition, job)];
             }
 
-            let count = if fair { 1 } else { jobs_max - taken.len() };
-            let jobs = queue.take(count, terms, deliveries);
-            if fair && !jobs.is_empty() {
-                turns.extend(turn_of(partition, queue));
+            let takes_turns = fair || takes_runs;
+            let wanted = jobs_max - taken.len();
+            let mut jobs = queue.take(if takes_turns { 1 } else { wanted }, terms, deliveries);
+            if takes_runs && let [head] = jobs[..] {
+                let head = (partition, head.offset);
+                jobs.extend(take_run(
+                    &mut self.queues,
+                    head,
+                    wanted - 1,
+                    terms,
+                    deliveries,
+                ));
             }
-            taken.extend(jobs.into_iter().map(with_receipt));
+
+            if takes_turns && !jobs.is_empty() {
+                turns.extend(turn_of(partition, &self.queues[&partition]));
+            }
+            taken.extend(jobs.into_iter().map(|job| with_receipt(partition, job)));
         }
         taken
     }
@@ -400,6 +458,7 @@ impl Topic {
                 blocked: blocked.clone(),
                 expired: take_expired(&mut self.queues),
                 letter_topic: None,
+                first_received_ms: vec![],
             };
             timed_out.push((taker.ticket, worked));
             false
@@ -524,6 +583,16 @@ impl Topic {
     pub(super) fn is_in_use(&self) -> bool {
         self.has_takers() || self.queues.values().any(Queue::is_out)
     }
+}
+
+/// Returns a job's receipt and attempt.
+fn with_receipt(partition: u32, job: Handed) -> (Receipt, u32) {
+    let receipt = Receipt {
+        partition,
+        offset: job.offset,
+        delivery: job.delivery,
+    };
+    (receipt, job.attempt)
 }
 
 /// Returns the partitions in which jobs have expired since the last call, and how many.

@@ -171,8 +171,9 @@ impl Model {
         latest.get(pick % latest.len().max(1)).copied().cloned()
     }
 
-    /// Checks that a queue may deliver a message now.
-    fn deliver(&mut self, queue: Queue, found: &Value) -> Result<Receipt> {
+    /// Checks that a queue may deliver a message now, behind the messages `before` it in the same
+    /// response.
+    fn deliver(&mut self, queue: Queue, found: &Value, before: &[Receipt]) -> Result<Receipt> {
         let index = self.messages.iter().position(|it| found["Body"] == it.body);
         let index = index.context("nobody has sent it")?;
         let (earlier, rest) = self.messages.split_at_mut(index);
@@ -185,8 +186,12 @@ impl Model {
             ensure!(!message.is_barred, "it was refused, deleted or purged");
             ensure!(!self.held.contains_key(&index), "another consumer holds it");
         }
-        let is_ahead = |it: &&Message| (it.queue, it.group) == (queue, message.group) && it.is_owed;
-        if let (Queue::Fifo, Some(other)) = (queue, earlier.iter().find(is_ahead)) {
+        let is_ahead = |(other, it): &(usize, &Message)| {
+            (it.queue, it.group) == (queue, message.group)
+                && it.is_owed
+                && before.iter().all(|receipt| receipt.message != *other)
+        };
+        if let (Queue::Fifo, Some(other)) = (queue, earlier.iter().enumerate().find(is_ahead)) {
             bail!("it has overtaken {other:?}");
         }
 
@@ -345,14 +350,29 @@ impl Run {
     }
 
     async fn receive_messages(&mut self, queue: Queue) -> Result<Vec<Receipt>> {
-        let input = json!({"MaxNumberOfMessages": 10, "MessageAttributeNames": ["All"]});
+        // The model's own retries get the messages of an attempt whose response was lost. The id
+        // changes once messages have arrived, and in each step, because a rollback forgets receipts.
+        let attempt_id = format!("{}-{}", self.started, self.sqs.receipts.len());
+        let input = json!({
+            "MaxNumberOfMessages": 10,
+            "MessageAttributeNames": ["All"],
+            "ReceiveRequestAttemptId": attempt_id,
+        });
         let output = self.sqs_call(queue, "ReceiveMessage", input, "").await?;
 
-        let mut receipts = Vec::new();
+        let mut receipts: Vec<Receipt> = Vec::new();
         for found in items(&output["Messages"]) {
-            let receipt = self.sqs.deliver(queue, found);
-            receipts.push(receipt.with_context(|| format!("{queue:?} delivered {found}"))?);
+            let receipt = self.sqs.deliver(queue, found, &receipts);
+            let receipt = receipt.with_context(|| format!("{queue:?} delivered {found}"))?;
+            let group_of = |it: &Receipt| self.sqs.messages[it.message].group;
+            let follows = receipts.iter().any(|it| group_of(it) == group_of(&receipt));
+            receipts.push(receipt);
+
             self.reach("an SQS dead letter is received", queue == Queue::Failed);
+            self.reach(
+                "several messages of a FIFO group are in flight",
+                queue == Queue::Fifo && follows,
+            );
         }
         Ok(receipts)
     }
@@ -372,10 +392,23 @@ impl Run {
         let output = self
             .sqs_call(queue, "DeleteMessageBatch", input, "")
             .await?;
-        ensure!(items(&output["Failed"]).is_empty(), "{output}");
 
-        for receipt in receipts {
+        for (receipt, id) in receipts.iter().zip(0_u32..) {
             let message = &mut self.sqs.messages[receipt.message];
+            let id = json!(id.to_string());
+            if let Some(failed) = items(&output["Failed"]).iter().find(|it| it["Id"] == id) {
+                // Only a FIFO queue refuses a handle, after it has delivered the message again.
+                ensure!(
+                    queue == Queue::Fifo && failed["Code"] == "InvalidParameterValue",
+                    "{output}"
+                );
+                let is_held = self.sqs.held.get(&receipt.message) == Some(receipt);
+                ensure!(
+                    !is_held,
+                    "the handle of a held message has expired: {output}"
+                );
+                continue;
+            }
             message.is_owed = false;
             message.is_barred |= message.is_single && queue != Queue::Failed;
         }
@@ -385,7 +418,7 @@ impl Run {
     /// Returns whether the handle is still valid.
     async fn change_visibility(&self, receipt: &Receipt, seconds: u32) -> Result<bool> {
         let input = json!({"ReceiptHandle": receipt.handle, "VisibilityTimeout": seconds});
-        let (action, expired) = ("ChangeMessageVisibility", "MessageNotInflight");
+        let (action, expired) = ("ChangeMessageVisibility", "InvalidParameterValue");
         let output = self.sqs_call(receipt.queue, action, input, expired).await?;
         Ok(!output.is_null())
     }
