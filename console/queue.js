@@ -22,7 +22,7 @@ const FIELDS = [
   ['backoff_jitter_percent', 'Backoff jitter (%)', 0, 'Shortens each delay at random, by up to this much.'],
   ['rate_limit', 'Rate limit (jobs)', 0, 'Deliveries per period. 0: no limit.'],
   ['rate_period_ms', 'Rate period (ms)', 1, 'Deliveries are spread evenly over it.'],
-  ['dead_letter_retention_ms', 'Dead-letter retention (ms)', 0, 'For all groups that use the dead-letter topic. 0: no limit.'],
+  ['dead_letter_retention_ms', 'Dead-letter retention (ms)', 0, 'For all groups that use the dead-letter topic. 0: pending ones stay forever.'],
 ];
 
 /** The causes of a blocked queue that its owner has chosen, and that are therefore not faults. */

@@ -20,6 +20,7 @@ const FIELDS = [
   ['dedup_window_ms', 'Deduplication window (ms)', 'Empty: 120000. For publishes with an idempotency key.'],
 ];
 const CHECKBOXES = [
+  ['keep_finished', 'Keep the records that the retention groups have finished until the retention time'],
   ['index_keys', 'Index keys (fast reads of a key’s history)'],
   ['unclean_election', 'Allow unclean leader election (can lose acknowledged records)'],
 ];
@@ -53,7 +54,7 @@ export function settings({ name, id, config }, signal, mayManage) {
 
 function controls() {
   const numbers = FIELDS.map(([field, label, hint]) => labelled(label, input(field, { type: 'number', min: 1, required: !hint.startsWith('Empty') }), hint));
-  const groups = labelled('Retention groups', input('retention_groups'), 'Comma-separated. A record is deleted once all have finished it, instead of by age.');
+  const groups = labelled('Retention groups', input('retention_groups'), 'Comma-separated. A record stays beyond the retention time until all have finished it.');
   const checkboxes = CHECKBOXES.map(([field, label]) => h('label.check', input(field, { type: 'checkbox' }), label));
   const selects = CHOICES.map(([field, label, hint, choices]) => labelled(label, h('select', { name: field }, ...choices.map((choice) => h('option', choice))), hint));
   const schema = h('textarea', { name: 'schema', rows: 6, spellcheck: 'false', placeholder: 'none' });
@@ -75,6 +76,8 @@ function fieldValues(described) {
     ...Object.fromEntries(CHECKBOXES.map(([field]) => [field, config[field] ? 'on' : ''])),
     ...Object.fromEntries(CHOICES.map(([field, , , choices]) => [field, config[field] ?? choices[0]])),
     partitions: String(partitions),
+    // A topic's first groups turn this on.
+    keep_finished: config.keep_finished || !config.retention_groups ? 'on' : '',
     retention_groups: (config.retention_groups ?? []).join(', '),
     // Parsing the schema would round its numbers.
     schema: indented(members(members(described).config).schema ?? ''),

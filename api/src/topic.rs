@@ -58,6 +58,14 @@ pub struct StoredConfig {
     /// The groups that must all finish a record before it is deleted, if there are any.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub retention_groups: BTreeSet<GroupId>,
+    /// Whether the records that `retention_groups` have finished stay until `retention_ms` has passed.
+    /// It is never set without such groups, or in topics from before release 0.6.0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keep_finished: bool,
+    /// Whether dead letters that are no longer needed get the age limit of the topic in which they
+    /// failed, unless this topic has its own.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follow_source_retention: bool,
     /// Whether replicas index the records of each key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub index_keys: bool,
@@ -95,6 +103,8 @@ impl StoredConfig {
             dedup_window_ms: None,
             kafka_settings: BTreeMap::new(),
             retention_groups: BTreeSet::new(),
+            keep_finished: false,
+            follow_source_retention: false,
             index_keys: false,
             value_format: ValueFormat::Legacy,
             key_format: KeyFormat::Auto,

@@ -524,7 +524,7 @@ impl<'a> Restore<'a> {
             if found.is_in_use {
                 Ok(())
             } else if found.is_owned {
-                topics::add_retention_groups(&admin, topic).await
+                topics::complete_retention(&admin, topic).await
             } else {
                 topics::bound(&admin, topic, namespaces.owner_of(topic)).await
             }

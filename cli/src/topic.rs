@@ -521,10 +521,14 @@ fn describe(topic: &TopicDescription) -> String {
             HumanDuration(Duration::from_millis(limit))
         )
     });
-    let age = if config.retention_groups().is_empty() {
-        age
-    } else {
-        "until the retention groups have finished".to_owned()
+    let rule = pubsub_core::retention::Rule::of(&config.clone().into());
+    let age = match (rule.age_ms, rule.groups.is_empty()) {
+        (Some(0), _) => "until the retention groups have finished".to_owned(),
+        (Some(_), false) => format!("{age} and until the retention groups have finished"),
+        (None, _) if rule.follows_sources => {
+            "while pending, then as in the source topic".to_owned()
+        }
+        (None, _) | (Some(_), true) => age,
     };
     let size = config
         .retention_bytes

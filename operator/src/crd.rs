@@ -248,10 +248,13 @@ pub struct Retention {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "byte_size_schema")]
     pub bytes_per_partition: Option<ByteSize>,
-    /// A record is deleted once all of these groups have finished it, and duration has no effect. In a tenant, the names get the tenant's prefix.
+    /// A record stays beyond duration until all of these groups have finished it. In a tenant, the names get the tenant's prefix.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     pub groups: Vec<String>,
+    /// If false, a record is deleted as soon as the groups have finished it, and duration has no effect. If omitted, it is true when the topic gets its first groups, and is otherwise left unchanged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_finished: Option<bool>,
 }
 
 /// Whether old records are only deleted by retention, or also compacted by key.

@@ -15,8 +15,11 @@ use std::str::FromStr;
 const RESERVED_PREFIX: &str = "pubsub.";
 /// The reserved entry for `retention_groups`. Its value is a JSON array.
 const GROUPS_ENTRY: &str = "pubsub.retention.groups";
-/// The reserved entry that exists while `index_keys` is set.
+// These reserved entries exist while their settings are on.
+const KEEP_FINISHED_ENTRY: &str = "pubsub.retention.keep.finished";
+const FOLLOW_SOURCE_ENTRY: &str = "pubsub.retention.follow.source";
 const INDEX_ENTRY: &str = "pubsub.index.keys";
+
 const VALUE_FORMAT_ENTRY: &str = "pubsub.value.format";
 const KEY_FORMAT_ENTRY: &str = "pubsub.key.format";
 const VALIDATION_ENTRY: &str = "pubsub.validation";
@@ -60,6 +63,14 @@ impl TopicConfig {
             let value = serde_json::to_string(groups).expect("plain data");
             self.kafka_settings.insert(GROUPS_ENTRY.to_owned(), value);
         }
+    }
+
+    pub fn keep_finished(&self) -> bool {
+        self.kafka_settings.contains_key(KEEP_FINISHED_ENTRY)
+    }
+
+    pub fn follow_source_retention(&self) -> bool {
+        self.kafka_settings.contains_key(FOLLOW_SOURCE_ENTRY)
     }
 
     pub fn index_keys(&self) -> bool {
@@ -152,6 +163,8 @@ impl From<StoredConfig> for TopicConfig {
             }
         };
         let (value, key, validation) = (config.value_format, config.key_format, config.validation);
+        reserve(KEEP_FINISHED_ENTRY, !config.keep_finished, "true");
+        reserve(FOLLOW_SOURCE_ENTRY, !config.follow_source_retention, "true");
         reserve(INDEX_ENTRY, !config.index_keys, "true");
         reserve(VALUE_FORMAT_ENTRY, value.is_default(), value.name());
         reserve(KEY_FORMAT_ENTRY, key.is_default(), key.name());
@@ -176,6 +189,8 @@ impl From<TopicConfig> for StoredConfig {
                 .map(|(name, value)| (name.clone(), value.clone()))
                 .collect(),
             retention_groups: config.retention_groups(),
+            keep_finished: config.keep_finished(),
+            follow_source_retention: config.follow_source_retention(),
             index_keys: config.index_keys(),
             value_format: config.value_format(),
             key_format: config.key_format(),

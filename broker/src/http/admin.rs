@@ -173,6 +173,7 @@ pub(crate) async fn alter(
         .ok()
         .map(|topic| topic.entry);
     let changes_retention = settings.retention_groups.is_some()
+        || settings.keep_finished.is_some()
         || settings.retention_ms.is_some()
         || settings.retention_bytes.is_some();
     let sets_schema = settings.schema.is_some();

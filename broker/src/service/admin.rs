@@ -237,6 +237,12 @@ async fn route(
             .require_level(Feature::Release0_6, "the field key_space")
             .await?;
     }
+    let needs_new_retention = |change| needs_new_retention(service, change);
+    if changes.iter().any(needs_new_retention) {
+        service
+            .require_level(Feature::Release0_6, "these retention settings")
+            .await?;
+    }
     if changes.iter().any(names_key_index) {
         service
             .require_level(Feature::KeyHistoryIndex, "the setting index_keys")
@@ -628,6 +634,25 @@ fn declares_growth(change: &Change) -> bool {
         return false;
     };
     matches!(&**change, TopicChange::Alter { settings, .. } if settings.grown)
+}
+
+/// Returns whether a change has retention settings that an older controller would refuse or drop. It
+/// would also let a topic's first retention groups delete all that they have finished.
+fn needs_new_retention(service: &Service, change: &Change) -> bool {
+    let Some(settings) = settings_of(change) else {
+        return false;
+    };
+    let Change::Topic { name, .. } = change else {
+        // A mirror's settings are sent as they are stored, without those that are off.
+        return [settings.keep_finished, settings.follow_source_retention].contains(&Some(true));
+    };
+
+    let has_groups = service.current_image().is_some_and(|image| {
+        let topic = image.topic_by_name(name);
+        topic.is_some_and(|(_, entry)| !entry.config.retention_groups.is_empty())
+    });
+    let gains_groups = !has_groups && settings.retention_groups.is_some_and(|it| !it.is_empty());
+    gains_groups || settings.keep_finished.is_some() || settings.follow_source_retention.is_some()
 }
 
 /// Returns whether a change has the setting `index_keys`.

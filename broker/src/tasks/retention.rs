@@ -1,9 +1,9 @@
 //! Retention: checks the logs that this broker leads, and trims those that exceed their topic's
-//! size or age limit, or that their retention groups have finished. Followers adopt the leader's
-//! log start.
+//! size or age limit. The rule is [`Rule`]. Followers adopt the leader's log start.
 
 mod groups;
 mod held;
+mod letters;
 
 use crate::cluster::broker::Broker;
 use crate::service::Service;
@@ -13,6 +13,7 @@ use pubsub_core::control::image::Image;
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use pubsub_core::mirror::Mode;
 use pubsub_core::partition::{ReplicaView, Role};
+use pubsub_core::retention::Rule;
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -60,10 +61,11 @@ struct LastCheck {
 /// # Errors
 /// None; a log that can't be read now is retried later.
 pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::Result<()> {
-    // The two loops are separate, so that a slow coordinator does not delay the size limits.
+    // The loops are separate, so that a slow coordinator does not delay the size limits.
     tokio::join!(
         enforce_limits(&service, cancel.clone()),
         cancel.run_until_cancelled(groups::run(&service)),
+        cancel.run_until_cancelled(letters::run(&service)),
     );
     Ok(())
 }
@@ -87,20 +89,7 @@ async fn enforce_limits(service: &Service, cancel: CancellationToken) {
         let now_ms = crate::clock::deletion_ms();
         let mut trimmer = Trimmer::new(service);
         for (partition, log) in &mut logs {
-            if let Some((leader_epoch, log_end)) = log.due(broker, *partition, now_ms) {
-                let old_at_ms =
-                    apply_retention(&mut trimmer, *partition, leader_epoch, log.limits, now_ms)
-                        .await;
-                log.last_check = Some(LastCheck {
-                    leader_epoch,
-                    log_end,
-                    old_at_ms,
-                });
-                tokio::task::coop::consume_budget().await;
-            }
-            if let Some(old) = log.outlived(Instant::now()) {
-                trimmer.trim(*partition, old.leader_epoch, old.end).await;
-            }
+            log.enforce(&mut trimmer, *partition, None, now_ms).await;
         }
     }
 }
@@ -119,16 +108,11 @@ fn bounded(
             continue;
         }
 
-        // With retention groups, a finished record is deleted at any age, and an unfinished one is
-        // kept at any age.
-        let age_ms = topic
-            .config
-            .retention_ms
-            .filter(|_| topic.config.retention_groups.is_empty())
-            .map(|age| i64::try_from(age).unwrap_or(i64::MAX));
+        // With retention groups, the age limit is enforced by the loop that asks them.
+        let rule = Rule::of(&topic.config);
         let limits = Limits {
-            age_ms,
-            bytes: topic.config.retention_bytes,
+            age_ms: age_limit(&rule).filter(|_| rule.groups.is_empty()),
+            bytes: rule.bytes,
         };
         if limits.age_ms.is_none() && limits.bytes.is_none() {
             continue;
@@ -142,21 +126,57 @@ fn bounded(
                 partition,
             };
             let log = known.remove(&at).filter(|log| log.limits == limits);
-            logs.insert(
-                at,
-                log.unwrap_or(Bounded {
-                    limits,
-                    view: None,
-                    last_check: None,
-                    sighting: None,
-                }),
-            );
+            logs.insert(at, log.unwrap_or_else(|| Bounded::new(limits)));
         }
     }
     logs
 }
 
+fn age_limit(rule: &Rule) -> Option<i64> {
+    rule.age_ms
+        .map(|age| i64::try_from(age).unwrap_or(i64::MAX))
+}
+
+fn leader_view(broker: &Broker, partition: TopicPartition) -> Option<ReplicaView> {
+    let view = broker.view(partition)?.borrow().clone();
+    (view.role == Role::Leader).then_some(view)
+}
+
 impl Bounded {
+    fn new(limits: Limits) -> Self {
+        Self {
+            limits,
+            view: None,
+            last_check: None,
+            sighting: None,
+        }
+    }
+
+    /// Trims the log if that is due. With `finished`, its age limit applies only below that offset.
+    async fn enforce(
+        &mut self,
+        trimmer: &mut Trimmer<'_>,
+        partition: TopicPartition,
+        finished: Option<Offset>,
+        now_ms: Option<i64>,
+    ) {
+        let finished = finished.unwrap_or(Offset::MAX);
+        if let Some((leader_epoch, log_end)) = self.due(trimmer.broker(), partition, now_ms) {
+            let log = (partition, leader_epoch);
+            let old_at_ms = apply_retention(trimmer, log, self.limits, finished, now_ms).await;
+            self.last_check = Some(LastCheck {
+                leader_epoch,
+                log_end,
+                old_at_ms,
+            });
+            tokio::task::coop::consume_budget().await;
+        }
+        if let Some(old) = self.outlived(Instant::now()) {
+            let end = old.end.min(finished);
+            trimmer.trim(partition, old.leader_epoch, end).await;
+        }
+    }
+
     /// Returns the leader epoch and the high watermark if the log is due for a retention check.
     fn due(
         &mut self,
@@ -220,9 +240,9 @@ impl Bounded {
 /// further record expires, to be stored in [`LastCheck::old_at_ms`].
 async fn apply_retention(
     trimmer: &mut Trimmer<'_>,
-    partition: TopicPartition,
-    leader_epoch: LeaderEpoch,
+    (partition, leader_epoch): (TopicPartition, LeaderEpoch),
     Limits { age_ms, bytes }: Limits,
+    finished: Offset,
     now_ms: Option<i64>,
 ) -> Option<i64> {
     let since_ms = age_ms.zip(now_ms).map(|(age, now)| now.saturating_sub(age));
@@ -240,7 +260,10 @@ async fn apply_retention(
     };
     let Expired { to, oldest_ms } = expired(broker, partition, kept).await?;
     if let Some(to) = to
-        && !trimmer.trim(partition, leader_epoch, to).await
+        && (!trimmer
+            .trim(partition, leader_epoch, to.min(finished))
+            .await
+            || finished < to)
     {
         // The size limit protects the disk, so it deletes unfinished jobs too.
         let kept = Kept {

@@ -187,11 +187,15 @@ spec:
                     pattern: ^([0-9]{1,9}(d|h|m|s|ms))+$
                     type: string
                   groups:
-                    description: A record is deleted once all of these groups have finished it, and duration has no effect. In a tenant, the names get the tenant's prefix.
+                    description: A record stays beyond duration until all of these groups have finished it. In a tenant, the names get the tenant's prefix.
                     items:
                       type: string
                     maxItems: 32
                     type: array
+                  keepFinished:
+                    description: If false, a record is deleted as soon as the groups have finished it, and duration has no effect. If omitted, it is true when the topic gets its first groups, and is otherwise left unchanged.
+                    nullable: true
+                    type: boolean
                 type: object
               schema:
                 description: The JSON Schema of the values, of at most 32 KiB. Implies the valueFormat Json.
@@ -747,7 +751,7 @@ spec:
                 minimum: 1.0
                 type: number
               deadLetterRetention:
-                description: Retention time of the default dead-letter topic, for example 336h; 0s means no limit. It applies to all groups that use that topic. If omitted, the retention is left unchanged.
+                description: Retention time of the default dead-letter topic, for example 336h; 0s keeps pending dead letters forever. It applies to all groups that use that topic. If omitted, the retention is left unchanged.
                 maxLength: 32
                 pattern: ^([0-9]{1,9}(h|m|s|ms))+$
                 type: string

@@ -83,7 +83,7 @@ pub(crate) struct SetArgs {
     /// The dead-letter topic. `none` restores the default, which is the name in --topic followed by `.dead`
     #[arg(long, value_name = "TOPIC|none")]
     dead_letter_topic: Option<String>,
-    /// Set the retention time of the dead-letter topic, such as 14d, for all groups that use it; `none` keeps dead letters forever.
+    /// Set the retention time of the dead-letter topic, such as 14d, for all groups that use it; `none` keeps pending dead letters forever.
     /// Requires the `manage` permission on that topic
     #[arg(long, value_name = "TIME|none", value_parser = retention_ms)]
     dead_letter_retention: Option<u64>,

@@ -12,6 +12,7 @@ use pubsub_core::control::image::StoredConfig;
 use pubsub_core::ids::{Offset, TopicName};
 use pubsub_core::mirror::unread;
 use pubsub_core::mirror::wire::{Action, ITEMS_MAX, ItemResult, ListedTopic, ModeChange};
+use pubsub_core::retention::Rule;
 use std::time::Duration;
 
 /// The number of topics whose unread records are measured concurrently.
@@ -31,8 +32,8 @@ pub(super) async fn check_log_starts(
     topics.retain(|topic| Link::index_of(links, topic.name.as_str()).is_some());
     let positions: Vec<_> = topics.iter().flat_map(positions_of).collect();
     let has_retention = |topic: &ListedTopic| {
-        let config = &topic.settings.config;
-        has_limit(config) || !config.retention_groups.is_empty()
+        let rule = Rule::of(&topic.settings.config);
+        rule.age_ms.is_some() || rule.bytes.is_some() || rule.follows_sources
     };
 
     let mut is_complete = true;
@@ -144,7 +145,7 @@ async fn lift_limits(
 
         // Retention deletes in order, so only the age of the first unread batch matters.
         if let Some(oldest) = page.batches.first().filter(|_| bytes == 0) {
-            if config.retention_groups.is_empty() {
+            if config.retention_groups.is_empty() || config.keep_finished {
                 let appended_ms = oldest.max_timestamp_ms();
                 config
                     .retention_ms

@@ -142,7 +142,11 @@ async fn complete(
     if (has < wants && !grows) || (has > wants && !holds_dead_letters) {
         return Err(mismatch());
     }
-    let change = undeclared(saved, &found.config).with_partitions(grows.then_some(wants));
+    // If the saved topic has this setting, it returns once the queues have their redriven jobs.
+    let follows_sources = found.config.follow_source_retention() && found.id != saved.id;
+    let change = undeclared(saved, &found.config)
+        .with_partitions(grows.then_some(wants))
+        .with_follow_source_retention(follows_sources.then_some(false));
     if change == TopicPatch::default() {
         return Ok(());
     }
@@ -251,17 +255,51 @@ pub(super) async fn bound(
     // `create` has seen to the settings that a backup leaves unstated.
     change.partitioner.take_if(|it| it.is_default());
     change.value_format.take_if(|it| it.is_default());
+    // Older brokers reject this setting, and newer ones get it from `restore_retention_rule`.
+    change.keep_finished.take_if(|keeps| !*keeps);
     if change != TopicPatch::default() {
         admin
             .patch_topic(&topic.name, &change, &Guard::default())
             .await?;
     }
-    Ok(())
+    restore_retention_rule(admin, topic).await
+}
+
+/// Replaces the defaults that a new topic has for `keep_finished` and `follow_source_retention` by
+/// the saved settings.
+async fn restore_retention_rule(admin: &Admin, topic: &SavedTopic) -> Result<(), Failure> {
+    let saved = &topic.config;
+    if saved.retention_groups().is_empty() && !saved.follow_source_retention() {
+        return Ok(());
+    }
+    let found = admin.topic(&topic.name).await?.config;
+
+    // Other groups than the saved ones may have finished records that the backup still needs.
+    let has_saved_groups = saved
+        .retention_groups()
+        .is_subset(&found.retention_groups());
+    let has_groups = has_saved_groups && !saved.retention_groups().is_empty();
+    let differs = has_groups && found.keep_finished() != saved.keep_finished();
+    let follows = saved.follow_source_retention() && !found.follow_source_retention();
+    let change = TopicPatch::default()
+        .with_keep_finished(differs.then(|| saved.keep_finished()))
+        .with_follow_source_retention(follows.then_some(true));
+    if change == TopicPatch::default() {
+        return Ok(());
+    }
+    let otherwise = "does not have the backup's retention rule";
+    patch_or_warn(admin, &topic.name, &change, otherwise).await
+}
+
+/// Gives an owned topic the saved retention settings that its owner may have left open.
+pub(super) async fn complete_retention(admin: &Admin, saved: &SavedTopic) -> Result<(), Failure> {
+    add_retention_groups(admin, saved).await?;
+    restore_retention_rule(admin, saved).await
 }
 
 /// Makes an owned topic that waits for groups also wait for its saved ones. A declared name may have
 /// meant a group from before the tenant's prefix. The operator removes the others again.
-pub(super) async fn add_retention_groups(admin: &Admin, saved: &SavedTopic) -> Result<(), Failure> {
+async fn add_retention_groups(admin: &Admin, saved: &SavedTopic) -> Result<(), Failure> {
     let before = saved.config.retention_groups();
     if before.is_empty() {
         return Ok(());

@@ -17,13 +17,21 @@ const SCHEMA_CHARS_SHOWN: usize = 80;
 
 #[derive(Debug, Args)]
 pub(super) struct OptionArgs {
-    /// Delete a record once this group has finished it, instead of by age. Repeat the option to wait for more groups; together they
-    /// replace the current list
+    /// Keep a record beyond the retention time until this group has finished it. Repeat the option to wait for more groups; together
+    /// they replace the current list
     #[arg(long, value_name = "GROUP", value_parser = group_name)]
     retention_group: Vec<GroupId>,
-    /// Remove the retention groups, so that the retention time applies again
+    /// Remove the retention groups, so that the retention time also deletes unfinished records
     #[arg(long, conflicts_with = "retention_group")]
     no_retention_groups: bool,
+    /// With false, delete a record as soon as the retention groups have finished it, whatever its age. Defaults to true when a topic
+    /// gets its first retention groups
+    #[arg(long, value_name = "true|false", hide_possible_values = true)]
+    keep_finished: Option<bool>,
+    /// Without a retention time, delete the dead letters that are no longer needed at the retention time of the topic in which they
+    /// failed. On in the dead-letter topics that brokers create
+    #[arg(long, value_name = "true|false", hide_possible_values = true)]
+    follow_source_retention: Option<bool>,
     /// Index the records of each key, so that reads by key need not scan the topic
     #[arg(long)]
     index_keys: bool,
@@ -70,6 +78,8 @@ impl OptionArgs {
         let mut options = TopicPatch::default().with_partitioner(self.partitioner);
         options.dedup_window_ms = self.dedup_window.map(|window| window.0);
         options.index_keys = (self.index_keys || self.no_index_keys).then_some(self.index_keys);
+        options.keep_finished = self.keep_finished;
+        options.follow_source_retention = self.follow_source_retention;
         options.value_format = self.value_format;
         options.key_format = self.key_format;
         options.validation = self.validation;

@@ -15,7 +15,9 @@ import { itemsOf, listed, readDeadLetters, readDelayed, readJobDetail, readJobs,
  * @property {number} [min_isr]
  * @property {number | null} [retention_ms]
  * @property {number | null} [retention_bytes]
- * @property {string[] | null} [retention_groups] A record is deleted once all of these groups have finished it, instead of by age.
+ * @property {string[] | null} [retention_groups] A record stays beyond `retention_ms` until all of these groups have finished it.
+ * @property {boolean} [keep_finished] If false, a record is deleted as soon as the retention groups have finished it.
+ * @property {boolean} [follow_source_retention] Dead letters that are no longer needed get the age limit of the topic in which they failed.
  * @property {boolean} [compact]
  * @property {number | null} [max_record_bytes]
  * @property {number | null} [dedup_window_ms]
@@ -97,6 +99,7 @@ const GROUP_SETTINGS = [
 const SETTINGS = [
   ...['partitions', 'replication_factor', 'min_isr', 'retention_ms', 'retention_bytes', 'compact', 'max_record_bytes'],
   ...['dedup_window_ms', 'compression', 'unclean_election', 'partitioner', 'kafka_settings', 'owner', 'retention_groups', 'index_keys'],
+  ...['keep_finished', 'follow_source_retention'],
   ...['value_format', 'key_format', 'validation', 'schema', 'sqs'],
 ];
 /** A broker is to give up so much earlier than this client: it can say whether anything was done. */

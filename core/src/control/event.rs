@@ -277,6 +277,11 @@ pub(super) fn changed_settings(old: &StoredConfig, new: &StoredConfig) -> Vec<St
             "retention_groups",
             old.retention_groups != new.retention_groups,
         ),
+        ("keep_finished", old.keep_finished != new.keep_finished),
+        (
+            "follow_source_retention",
+            old.follow_source_retention != new.follow_source_retention,
+        ),
         ("compact", old.compact != new.compact),
         ("index_keys", old.index_keys != new.index_keys),
         ("value_format", old.value_format != new.value_format),

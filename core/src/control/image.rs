@@ -664,6 +664,8 @@ mod tests {
             "partitioner",
             "dedup_window_ms",
             "retention_groups",
+            "keep_finished",
+            "follow_source_retention",
             "index_keys",
             "_format",
             "validation",

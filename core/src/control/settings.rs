@@ -28,6 +28,14 @@ pub(super) fn requested(
         config.value_format = settings.value_format.unwrap_or(ValueFormat::Auto);
     }
 
+    // Groups that a topic already has keep their rule.
+    let had_groups = before.is_some_and(|it| !it.retention_groups.is_empty());
+    if config.retention_groups.is_empty() {
+        config.keep_finished = false;
+    } else if !had_groups && settings.keep_finished.is_none() {
+        config.keep_finished = image.has(Feature::Release0_6);
+    }
+
     let gains_schema = config.schema.is_some() && before.is_none_or(|it| it.schema.is_none());
     if gains_schema {
         if settings.value_format.is_none() && config.value_format.is_undeclared() {
@@ -80,6 +88,10 @@ pub(super) fn settled(
             .retention_groups
             .clone()
             .unwrap_or(before.retention_groups),
+        keep_finished: settings.keep_finished.unwrap_or(before.keep_finished),
+        follow_source_retention: settings
+            .follow_source_retention
+            .unwrap_or(before.follow_source_retention),
         index_keys: settings.index_keys.unwrap_or(before.index_keys),
         value_format: settings.value_format.unwrap_or(before.value_format),
         key_format: settings.key_format.unwrap_or(before.key_format),
@@ -89,5 +101,37 @@ pub(super) fn settled(
         partitioner: before.partitioner,
         dedup_window_ms: before.dedup_window_ms,
         kafka_settings: before.kafka_settings,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::control::fixture;
+    use serde_json::{from_value, json};
+
+    #[test]
+    fn only_a_topics_first_groups_keep_finished_records_by_default() {
+        let mut image = fixture::image(1);
+        image.feature_level = Feature::Release0_6.level();
+        let mut config: StoredConfig = from_value(json!({
+            "replication_factor": 1, "min_isr": 1, "retention_groups": ["stored"],
+        }))
+        .unwrap();
+
+        for (patch, expected) in [
+            (json!({"retention_ms": 5}), false),
+            (json!({"retention_groups": ["stored", "new"]}), false),
+            (json!({"keep_finished": true}), true),
+            (json!({"retention_groups": ["new"]}), true),
+            (json!({"retention_groups": []}), false),
+            (json!({"retention_groups": ["first"]}), true),
+            (json!({"keep_finished": false}), false),
+        ] {
+            let settings = from_value(patch.clone()).unwrap();
+            config = requested(&image, &settings, Some(&config), 0);
+            assert_eq!(config.keep_finished, expected, "after {patch}");
+        }
     }
 }

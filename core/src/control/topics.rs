@@ -526,6 +526,12 @@ pub(super) fn check_config(image: &Image, config: &StoredConfig) -> Result<(), R
         }
     }
     check_retention_groups(image, config)?;
+    if config.keep_finished {
+        check_level(image, Feature::Release0_6, "keep_finished")?;
+    }
+    if config.follow_source_retention {
+        check_level(image, Feature::Release0_6, "follow_source_retention")?;
+    }
     check_key_index(image, config)?;
     check_values(image, config)?;
 

@@ -10,7 +10,7 @@
 //! | `work::Work` | work queues, their settings and their waiting workers |
 //! | `selectors::Selectors` | stored topic names and patterns, with their default settings |
 //! | `share_groups::ShareGroups` | the members of Kafka's share groups |
-//! | `redrive::Ledgers` | the dead letters that have been redriven |
+//! | `redrive::Ledgers` | the dead letters that have been redriven or discarded, also by deleted groups |
 //! | `transactions::Transactions` | transactional ids |
 //! | `expiry::Expiry` | how long groups have been idle |
 //! | `stalls::Stalls` | how long groups have made no progress |
@@ -371,7 +371,7 @@ impl Groups {
                 place,
                 log_start,
             } => self.work.trimmed(&group, place, log_start),
-            Input::Tallies(tallies) => self.tallies = tallies,
+            Input::Tallies(tallies) => self.follow_tallies(tallies),
         }
 
         for action in &mut actions {
@@ -533,8 +533,6 @@ impl Groups {
             .positions
             .forget(|reader, _| reader.group().is_some_and(is_expired));
         self.next.records.extend(offsets);
-        let ledgers = self.redrives.forget(|id| is_expired(&id.group));
-        self.next.records.extend(ledgers);
         for group in &expired {
             self.next.records.extend(self.selectors.forget(group));
             self.next.records.extend(self.share_groups.forget(group));
@@ -551,7 +549,7 @@ impl Groups {
 
         let offsets = self.positions.forget(|_, topic| new.contains(&topic));
         self.next.records.extend(offsets);
-        self.give_back_letters(&new);
+        self.give_back_letters(|id| new.contains(&id.topic));
         self.work.drop_topics(&new, &mut self.next);
         let ledgers = self
             .redrives

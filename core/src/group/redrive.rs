@@ -12,9 +12,10 @@ mod tally;
 
 use crate::ids::{GroupId, Offset, TopicId, TopicName};
 use crate::limits::{REDRIVE_JOBS_REMEMBERED, REDRIVE_RANGES_MAX};
+use crate::loss::Losses;
 pub use copies::with_backup_marks;
 pub use discard::{Discards, Excluded, Exclusion};
-pub use letter::{ADDED_HEADERS, Letter, as_job};
+pub use letter::{ADDED_HEADERS, Letter, as_job, queue_of};
 use pubsub_api::backup::FailureHashes;
 pub use pubsub_api::backup::{Marks, Span};
 use serde::{Deserialize, Serialize};
@@ -67,6 +68,9 @@ pub enum Operation {
     /// Returns the dead letters that a redrive leaves out unless they are selected. The coordinator
     /// must support `Feature::Discard`.
     ReadExcluded,
+    /// Returns the dead letters in a partition that the queue no longer needs. Requires
+    /// `Feature::Release0_6`.
+    ReadSettled(u32),
     /// Discards dead letters, given by partition and offset. The caller must have checked that they
     /// are the queue's. Requires `Feature::Discard`.
     Discard(Vec<(u32, Offset)>),
@@ -91,10 +95,30 @@ pub enum RedriveReply {
     TooManyRanges,
     /// The response to `ReadExcluded`.
     Excluded(Excluded),
+    /// The response to `ReadSettled`.
+    Settled(Settled),
     /// The response to `Discard`.
     Discarded(Discards),
     /// The response to `Reinstate`.
     Reinstated,
+}
+
+/// A queue's dead letters in one partition that are neither pending nor unfinished jobs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settled {
+    /// These ranges may also span records that are not the queue's.
+    pub offsets: Marks,
+    /// See [`crate::group::GroupDescription::followed_loss`].
+    pub followed_loss: u64,
+}
+
+impl Settled {
+    /// Returns whether the dead letter at `offset` is settled. Until the coordinator has followed the
+    /// partition's `losses`, it may mean an earlier record at that offset (G4).
+    pub fn contains(&self, offset: Offset, losses: &Losses) -> bool {
+        let has_followed = !losses.is_suspected() && self.followed_loss >= losses.version();
+        has_followed && self.offsets.contains(offset)
+    }
 }
 
 /// The dead letters that a broker found in one partition of the dead-letter topic and proposes to
@@ -194,6 +218,8 @@ impl Ledger {
                 };
                 (RedriveReply::Excluded(excluded), None)
             }
+            // Only the coordinator knows which jobs are finished, so it responds to this itself.
+            Operation::ReadSettled(_) => (RedriveReply::Settled(Settled::default()), None),
             Operation::Discard(letters) => self.discard(letters),
             Operation::Reinstate(partition, offsets) => self.reinstate(partition, &offsets),
         }
@@ -316,6 +342,11 @@ impl Ledger {
 
     pub(super) fn marks_of(&self, partition: u32) -> Marks {
         self.marks.get(&partition).cloned().unwrap_or_default()
+    }
+
+    pub(super) fn redriven_or_discarded(&self, partition: u32) -> Marks {
+        let discarded = self.discarded_of(partition);
+        self.marks_of(partition).with(discarded.spans())
     }
 
     /// Returns whether the ledger stays within its limit on redriven offset ranges if one

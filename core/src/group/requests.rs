@@ -368,6 +368,18 @@ pub fn excluded_dead_letters(ledger: LedgerId) -> Request<Excluded> {
     )
 }
 
+/// Returns the dead letters in a partition that their queue no longer needs.
+pub fn settled_dead_letters(ledger: LedgerId, partition: u32) -> Request<redrive::Settled> {
+    let operation = redrive::Operation::ReadSettled(partition);
+    Request::new(
+        GroupRequest::Redrive { ledger, operation },
+        |reply| match redrive_outcome(reply)? {
+            redrive::RedriveReply::Settled(settled) => Some(settled),
+            _ => None,
+        },
+    )
+}
+
 /// Discards dead letters, given by partition and offset.
 pub fn discard_dead_letters(
     ledger: LedgerId,

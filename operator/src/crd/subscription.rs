@@ -109,7 +109,7 @@ pub struct SubscriptionSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub dead_letter_topic: Option<String>,
-    /// Retention time of the default dead-letter topic, for example 336h; 0s means no limit. It applies to all groups that use that topic. If omitted, the retention is left unchanged.
+    /// Retention time of the default dead-letter topic, for example 336h; 0s keeps pending dead letters forever. It applies to all groups that use that topic. If omitted, the retention is left unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "duration_schema")]
     pub dead_letter_retention: Option<String>,

@@ -40,6 +40,8 @@ pub struct Desired {
     pub retention_bytes: Option<u64>,
     /// The groups that must finish a record before it is deleted.
     pub retention_groups: BTreeSet<GroupId>,
+    /// Whether finished records stay until they are old enough. `None` leaves that to the brokers.
+    pub keep_finished: Option<bool>,
     /// The maximum record size. `None` means the brokers' default limit.
     pub max_record_bytes: Option<u64>,
     /// How brokers compress batches that arrive uncompressed.
@@ -210,6 +212,11 @@ impl Desired {
                 spec.retention.bytes_per_partition.as_ref(),
             )?,
             retention_groups: retention_groups(&spec.retention.groups, prefix)?,
+            // Without groups the brokers do not store it, so it would differ forever.
+            keep_finished: spec
+                .retention
+                .keep_finished
+                .filter(|_| !spec.retention.groups.is_empty()),
             max_record_bytes,
             compression: match spec.compression {
                 crd::Compression::None => None,
@@ -291,6 +298,7 @@ impl Desired {
             .with_retention_ms(Some(self.retention_ms))
             .with_retention_bytes(Some(self.retention_bytes))
             .with_retention_groups(groups)
+            .with_keep_finished(self.keep_finished)
             .with_max_record_bytes(Some(self.max_record_bytes))
             .with_compression(Some(self.compression))
             .with_compact(self.compact.then_some(true))
@@ -363,6 +371,15 @@ impl Desired {
             names(&config.retention_groups()),
             names(&self.retention_groups),
         );
+        if let Some(declared) = self.keep_finished {
+            // A topic without groups has no such rule yet.
+            let has_rule = !config.retention_groups().is_empty();
+            compare(
+                "retention.keepFinished",
+                has_rule.then(|| config.keep_finished().to_string()),
+                Some(declared.to_string()),
+            );
+        }
         compare(
             "maxRecordBytes",
             text(config.max_record_bytes),
@@ -492,6 +509,10 @@ impl Desired {
             )
             .with_retention_groups(
                 differs("retention.groups").then(|| self.retention_groups.clone()),
+            )
+            .with_keep_finished(
+                self.keep_finished
+                    .filter(|_| differs("retention.keepFinished")),
             )
             .with_compact(differs("cleanupPolicy").then_some(self.compact))
             .with_max_record_bytes(differs("maxRecordBytes").then_some(self.max_record_bytes))

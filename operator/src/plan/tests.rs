@@ -75,6 +75,29 @@ fn a_topic_as_declared_needs_nothing() {
 }
 
 #[test]
+fn retention_groups_keep_their_rule_unless_the_spec_states_one() {
+    let stored = with_config(|config| {
+        config.set_retention_groups(&["billing".try_into().unwrap()].into());
+    });
+    let plan = |keep_finished| {
+        let retention = Retention {
+            groups: vec!["billing".to_owned()],
+            keep_finished,
+            ..Retention::default()
+        };
+        let spec = TopicSpec {
+            retention,
+            ..spec()
+        };
+        planned(&spec, &claim(), &stored)
+    };
+
+    assert_eq!(plan(None), Plan::Nothing);
+    assert_eq!(plan(Some(false)), Plan::Nothing);
+    assert_eq!(change(plan(Some(true))).request.keep_finished, Some(true));
+}
+
+#[test]
 fn a_read_only_topic_keeps_its_mirrored_settings_until_it_is_writable() {
     let mut observed = with_config(|config| config.retention_ms = Some(5));
     observed.is_read_only = true;
@@ -140,7 +163,7 @@ fn a_missing_topic_is_made_with_its_owner_and_what_is_not_given_is_not_asked_for
         retention: Retention {
             duration: Some("7d".to_owned()),
             bytes_per_partition: Some(ByteSize("1Ki".to_owned())),
-            groups: Vec::new(),
+            ..Retention::default()
         },
         replication_factor: None,
         ..spec()
@@ -576,8 +599,7 @@ fn what_no_broker_can_do_is_refused() {
         TopicSpec {
             retention: Retention {
                 duration: Some("0s".to_owned()),
-                bytes_per_partition: None,
-                groups: Vec::new(),
+                ..Retention::default()
             },
             ..spec()
         },

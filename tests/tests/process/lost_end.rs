@@ -305,7 +305,7 @@ async fn retention_by_groups_keeps_the_records_that_follow_the_loss() {
     site.ack("g", &taken).await.expect(200);
 
     site.lose_end().await;
-    let retention = json!({"retention_groups": ["g"]});
+    let retention = json!({"retention_groups": ["g"], "keep_finished": false});
     site.admin("PATCH", "", retention).await.expect(200);
 
     site.await_log_start(KEPT.end).await;

@@ -9,6 +9,7 @@ mod messages;
 mod once;
 mod purge;
 mod records;
+mod settled;
 mod transactions;
 
 use anyhow::ensure;
@@ -464,8 +465,8 @@ async fn marks_outlive_the_queues_topic_and_are_restored_from_a_backup() {
     queue.set(json!({})).await;
     assert_eq!(
         queue.list(false, 100).await.len(),
-        7,
-        "the marks are deleted with the group"
+        4,
+        "the dead letters of unfinished jobs are pending again"
     );
     for name in [topic, &dead.name] {
         queue

@@ -214,7 +214,7 @@ async fn await_start(topic: &Topic, start: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn records_are_deleted_once_every_retention_group_has_finished_them_and_not_by_age() {
+async fn old_records_are_deleted_once_every_retention_group_has_finished_them() {
     let cluster = CLUSTER.get().await;
     let (readers, workers) = (unique("readers"), unique("workers"));
     let settings = format!("rf=3&retention_ms=1&retention_groups={readers},{workers}");
@@ -255,6 +255,45 @@ async fn records_are_deleted_once_every_retention_group_has_finished_them_and_no
 
     call(&cluster, &alter, json!({"retention_groups": null}), 200).await;
     await_start(&topic, 4).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retention_group_deletes_nothing_that_the_topic_would_have_kept() {
+    const MONTH_MS: u64 = 30 * 86_400_000;
+    let cluster = CLUSTER.get().await;
+    let group = unique("readers");
+    let finished = async |settings: &str, mut change: Value| {
+        let topic = Topic::create(&cluster, 1, &unique("kept"), settings).await;
+        topic.publish_many(1, (0..3).map(Value::from)).await;
+        let commit = json!({"topic": topic.name, "group_id": group, "offset": 2});
+        call(&cluster, "POST /commit", commit, 200).await;
+
+        change["retention_groups"] = json!([group]);
+        let alter = format!("PATCH /admin/topics/{}", topic.name);
+        call(&cluster, &alter, change, 200).await;
+        topic
+    };
+
+    let month = format!("rf=3&owner_id=1&retention_ms={MONTH_MS}");
+    let for_a_month = finished(&month, json!({})).await;
+    let forever = finished("rf=3&owner_id=1", json!({})).await;
+
+    // Two later deletions by the same leader show that it has checked the first topics.
+    for _ in 0..2 {
+        await_start(&finished(&month, json!({"retention_ms": 1})).await, 3).await;
+    }
+    await_start(&for_a_month, 0).await;
+    await_start(&forever, 0).await;
+
+    let alter = format!("PATCH /admin/topics/{}", for_a_month.name);
+    call(&cluster, &alter, json!({"keep_finished": false}), 200).await;
+    await_start(&for_a_month, 3).await;
+
+    // The groups that a topic already has keep their rule.
+    let more = json!({"retention_groups": [group, "another"]});
+    let altered = call(&cluster, &alter, more, 200).await;
+    let warnings = altered["warnings"].to_string();
+    assert!(warnings.contains("retention_ms has no effect"), "{altered}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

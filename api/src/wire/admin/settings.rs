@@ -55,7 +55,7 @@ pub struct TopicPatch {
     #[serde(default, with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>))]
     pub retention_bytes: Option<Option<u64>>,
-    /// Delete a record once all of these groups have finished it, instead of by age; at most 32. `[]` or `null` for none.
+    /// Keep a record beyond `retention_ms` until all of these groups have finished it; at most 32. `[]` or `null` for none.
     #[serde(
         default,
         deserialize_with = "null_as_default",
@@ -63,6 +63,12 @@ pub struct TopicPatch {
     )]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<String>>))]
     pub retention_groups: Option<BTreeSet<GroupId>>,
+    /// `false` deletes a record as soon as the `retention_groups` have finished it, whatever its age. Default `true` when a topic gets its first groups.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_finished: Option<bool>,
+    /// Without `retention_ms`, delete the dead letters that are no longer needed at the age limit of the topic in which they failed. On in the dead-letter topics that brokers create.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub follow_source_retention: Option<bool>,
     /// Keep only the newest record of each key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compact: Option<bool>,
@@ -134,6 +140,7 @@ impl TopicPatch {
         let kafka_settings = config
             .kafka_entries()
             .map(|(name, value)| (name.clone(), Some(value.clone())));
+        let groups = Some(config.retention_groups()).filter(|groups| !groups.is_empty());
         Self {
             partitions: None,
             grown: false,
@@ -142,7 +149,9 @@ impl TopicPatch {
             min_isr: Some(config.min_isr),
             retention_ms: config.retention_ms.map(Some),
             retention_bytes: config.retention_bytes.map(Some),
-            retention_groups: Some(config.retention_groups()).filter(|groups| !groups.is_empty()),
+            keep_finished: groups.is_some().then(|| config.keep_finished()),
+            retention_groups: groups,
+            follow_source_retention: config.follow_source_retention().then_some(true),
             compact: config.compact.then_some(true),
             index_keys: config.index_keys().then_some(true),
             value_format: Some(config.value_format()),
@@ -176,6 +185,8 @@ impl TopicPatch {
         with_retention_ms(retention_ms: Option<Option<u64>>);
         with_retention_bytes(retention_bytes: Option<Option<u64>>);
         with_retention_groups(retention_groups: Option<BTreeSet<GroupId>>);
+        with_keep_finished(keep_finished: Option<bool>);
+        with_follow_source_retention(follow_source_retention: Option<bool>);
         with_compact(compact: Option<bool>);
         with_index_keys(index_keys: Option<bool>);
         with_value_format(value_format: Option<ValueFormat>);
@@ -220,7 +231,7 @@ pub struct TopicCreation {
     /// Delete the oldest records when a partition exceeds this size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention_bytes: Option<u64>,
-    /// Delete a record once all of these groups have finished it, instead of by age; at most 32. Default none.
+    /// Keep a record beyond `retention_ms` until all of these groups have finished it; at most 32. Default none.
     #[serde(
         default,
         deserialize_with = "null_as_default",
@@ -228,6 +239,12 @@ pub struct TopicCreation {
     )]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<String>>))]
     pub retention_groups: Option<BTreeSet<GroupId>>,
+    /// `false` deletes a record as soon as the `retention_groups` have finished it, whatever its age. Default `true` when a topic gets its first groups.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_finished: Option<bool>,
+    /// Without `retention_ms`, delete the dead letters that are no longer needed at the age limit of the topic in which they failed. On in the dead-letter topics that brokers create.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub follow_source_retention: Option<bool>,
     /// Keep only the newest record of each key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compact: Option<bool>,
@@ -295,6 +312,8 @@ impl TopicCreation {
             retention_ms: settings.retention_ms.flatten(),
             retention_bytes: settings.retention_bytes.flatten(),
             retention_groups: settings.retention_groups,
+            keep_finished: settings.keep_finished,
+            follow_source_retention: settings.follow_source_retention,
             compact: settings.compact,
             index_keys: settings.index_keys,
             value_format: settings.value_format,
@@ -323,6 +342,8 @@ impl TopicCreation {
             retention_ms: self.retention_ms.map(Some),
             retention_bytes: self.retention_bytes.map(Some),
             retention_groups: self.retention_groups.clone(),
+            keep_finished: self.keep_finished,
+            follow_source_retention: self.follow_source_retention,
             compact: self.compact,
             index_keys: self.index_keys,
             value_format: self.value_format,
@@ -348,6 +369,8 @@ impl TopicCreation {
         with_retention_ms(retention_ms: Option<u64>);
         with_retention_bytes(retention_bytes: Option<u64>);
         with_retention_groups(retention_groups: Option<BTreeSet<GroupId>>);
+        with_keep_finished(keep_finished: Option<bool>);
+        with_follow_source_retention(follow_source_retention: Option<bool>);
         with_compact(compact: Option<bool>);
         with_index_keys(index_keys: Option<bool>);
         with_value_format(value_format: Option<ValueFormat>);

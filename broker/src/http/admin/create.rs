@@ -47,8 +47,12 @@ pub(crate) struct CreateTopicResponse {
             many milliseconds"),
         ("retention_bytes" = Option<u64>, Query, minimum = 1, description = "Delete the oldest records when \
             a partition exceeds this many bytes"),
-        ("retention_groups" = Option<String>, Query, description = "Comma-separated groups. Delete a record \
-            once all of them have finished it, instead of by age"),
+        ("retention_groups" = Option<String>, Query, description = "Comma-separated groups. Keep a record \
+            beyond `retention_ms` until all of them have finished it"),
+        ("keep_finished" = Option<bool>, Query, description = "`false` deletes a record as soon as the \
+            `retention_groups` have finished it; default `true`"),
+        ("follow_source_retention" = Option<bool>, Query, description = "Delete the dead letters that are no \
+            longer needed at the age limit of the topic in which they failed"),
         ("compact" = Option<bool>, Query, description = "Keep only the newest record of each key"),
         ("index_keys" = Option<bool>, Query, description = "Index the records of each key, so that reads by key need not scan the topic"),
         ("value_format" = Option<ValueFormat>, Query, description = "How values are returned over HTTP; default `auto`"),
@@ -204,6 +208,11 @@ fn asked(whole: &Whole, mut query: Query<'_>) -> ServiceResult<TopicCreation> {
     request.key_format = query.parsed("key_format").or(request.key_format);
     request.validation = query.parsed("validation").or(request.validation);
     for (name, field) in [
+        ("keep_finished", &mut request.keep_finished),
+        (
+            "follow_source_retention",
+            &mut request.follow_source_retention,
+        ),
         ("compact", &mut request.compact),
         ("index_keys", &mut request.index_keys),
         ("unclean_election", &mut request.unclean_election),

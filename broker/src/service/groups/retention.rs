@@ -6,7 +6,7 @@ use crate::service::error::ServiceResult;
 use futures::StreamExt;
 use pubsub_core::group::{GroupDescription, requests};
 use pubsub_core::ids::GroupId;
-use pubsub_core::retention::ConfirmedOffsets;
+use pubsub_core::retention::{self, ConfirmedOffsets};
 use pubsub_core::wire::admin::TopicDescription;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -59,14 +59,7 @@ pub(crate) async fn retention_warnings(
         .filter_map(|group| confirmed.warning(group, topic.id, partitions))
         .collect();
 
-    if topic.config.retention_ms.is_some() {
-        warnings.push("retention_ms has no effect while retention_groups is set".to_owned());
-    }
-    if topic.config.retention_bytes.is_some() {
-        let warning = "retention_bytes also deletes records that the retention groups have \
-            not finished";
-        warnings.push(warning.to_owned());
-    }
+    warnings.extend(retention::warnings(&topic.config.clone().into()));
     warnings
 }
 

@@ -62,9 +62,8 @@ impl RetentionChange {
             return Err(ServiceError::new(ProblemCode::Conflict, detail));
         }
 
-        let has_groups = !config.retention_groups.is_empty();
         Ok(Self {
-            warning: warnings::of_dead_letter_retention(&destination.name, has_groups),
+            warning: warnings::of_dead_letter_retention(&destination.name, config),
             topic: destination.name,
             retention_ms,
         })

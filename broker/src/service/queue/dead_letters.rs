@@ -124,6 +124,8 @@ pub(crate) async fn dead_letter_topic(
                     .with_value_format(Some(ValueFormat::Text))
                     .with_max_record_bytes(config.max_record_bytes)
                     .with_sqs(Some(queue.into()));
+            } else if image.has(Feature::Release0_6) {
+                request.follow_source_retention = Some(true);
             }
             create_topic(service, &SYSTEM, request, Instant::now() + TIMEOUT).await?;
             service.topic(&SYSTEM, &name).await

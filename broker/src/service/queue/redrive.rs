@@ -4,6 +4,7 @@ mod cursor;
 pub(crate) mod discard;
 pub(crate) mod holds;
 pub(crate) mod list;
+mod originals;
 mod source;
 
 use crate::service::Service;
@@ -276,7 +277,10 @@ impl Redrive<'_> {
         let mut rejections = source.rejections(&included).await?;
         for (index, letter) in included.into_iter().enumerate() {
             let candidate = match rejections.remove(&index) {
-                Some(violation) => Err(violation.to_string()),
+                Some(violation) => Err(format!(
+                    "{violation}; the topic has no original record that shows that it once accepted \
+                     this value: to redrive it anyway, set the topic's validation to report meanwhile"
+                )),
                 None => letter.candidate(&source.topic.entry),
             };
             match candidate {

@@ -1,29 +1,31 @@
-//! Deletes the records that all of a topic's `retention_groups` have finished.
+//! Deletes the records that are old enough, once all of their topic's `retention_groups` have
+//! finished them.
 
-use super::POLL_INTERVAL;
 use super::held::Trimmer;
+use super::{Bounded, Limits, POLL_INTERVAL, age_limit, leader_view};
 use crate::cluster::broker::Broker;
 use crate::service::Service;
 use crate::service::groups::retention::confirmed_offsets;
 use pubsub_core::control::image::Image;
-use pubsub_core::ids::{BrokerId, GroupId, TopicId, TopicPartition};
+use pubsub_core::ids::{BrokerId, GroupId, Offset, TopicId, TopicPartition};
 use pubsub_core::mirror::Mode;
-use pubsub_core::partition::{ReplicaView, Role};
-use pubsub_core::retention::ConfirmedOffsets;
-use std::collections::BTreeSet;
+use pubsub_core::partition::ReplicaView;
+use pubsub_core::retention::{ConfirmedOffsets, Rule};
+use std::collections::{BTreeMap, BTreeSet};
 
-/// A topic with retention groups, and those of its partitions that this broker leads.
+/// A topic with retention groups and an age limit, and those of its partitions that this broker leads.
 struct LedTopic {
-    id: TopicId,
-    groups: BTreeSet<GroupId>,
-    partitions: Vec<TopicPartition>,
+    rule: Rule,
+    logs: BTreeMap<TopicPartition, Bounded>,
 }
+
+type LedTopics = BTreeMap<TopicId, LedTopic>;
 
 /// Trims logs until the future is dropped.
 pub(super) async fn run(service: &Service) {
     let broker = service.cluster_layer();
     let mut images = broker.images();
-    let mut topics = Vec::new();
+    let mut topics = LedTopics::new();
     images.mark_changed();
 
     loop {
@@ -31,88 +33,102 @@ pub(super) async fn run(service: &Service) {
         if images.has_changed().unwrap_or(false) {
             let image = images.borrow_and_update().clone();
             topics = image
-                .map(|image| led_topics(&image, broker.id()))
+                .map(|image| led_topics(&image, broker.id(), topics))
                 .unwrap_or_default();
         }
 
         let confirmed = confirmed_offsets(service, groups_to_ask(broker, &topics)).await;
         let mut trimmer = Trimmer::new(service);
-        for topic in &topics {
+        for topic in topics.values_mut() {
             trim(&mut trimmer, topic, &confirmed).await;
         }
     }
 }
 
-fn led_topics(image: &Image, me: BrokerId) -> Vec<LedTopic> {
-    let mut topics = Vec::new();
+/// Returns the topics that this loop serves, carrying over the state of their logs from `known`.
+fn led_topics(image: &Image, me: BrokerId, mut known: LedTopics) -> LedTopics {
+    let mut topics = LedTopics::new();
     for (id, topic) in &image.topics {
-        let groups = topic.config.retention_groups.clone();
-        if groups.is_empty() || topic.mirroring.mode == Mode::Mirror {
+        let rule = Rule::of(&topic.config);
+        if rule.groups.is_empty() || rule.age_ms.is_none() || topic.mirroring.mode == Mode::Mirror {
             continue;
         }
 
-        let partitions = (0..)
+        let limits = Limits {
+            age_ms: age_limit(&rule),
+            bytes: None,
+        };
+        let before = known.remove(id).filter(|before| before.rule == rule);
+        let mut before = before.map(|before| before.logs).unwrap_or_default();
+
+        let led = (0..)
             .zip(&topic.partitions)
-            .filter(|(_, entry)| entry.leader == Some(me))
-            .map(|(partition, _)| TopicPartition {
+            .filter(|(_, entry)| entry.leader == Some(me));
+        let logs = led.map(|(partition, _)| {
+            let at = TopicPartition {
                 topic: *id,
                 partition,
-            });
-        topics.push(LedTopic {
-            id: *id,
-            groups,
-            partitions: partitions.collect(),
+            };
+            let log = before.remove(&at);
+            (at, log.unwrap_or_else(|| Bounded::new(limits)))
         });
+        let logs = logs.collect();
+        topics.insert(*id, LedTopic { rule, logs });
     }
     topics
 }
 
 /// Returns the retention groups of the topics that have records on this leader.
-fn groups_to_ask(broker: &Broker, topics: &[LedTopic]) -> BTreeSet<GroupId> {
+fn groups_to_ask(broker: &Broker, topics: &LedTopics) -> BTreeSet<GroupId> {
     let has_records = |partition: &TopicPartition| {
         leader_view(broker, *partition).is_some_and(|view| view.log_start < view.high_watermark)
     };
     topics
-        .iter()
-        .filter(|topic| topic.partitions.iter().any(has_records))
-        .flat_map(|topic| topic.groups.iter().cloned())
+        .values()
+        .filter(|topic| topic.logs.keys().any(has_records))
+        .flat_map(|topic| topic.rule.groups.iter().cloned())
         .collect()
 }
 
-async fn trim(trimmer: &mut Trimmer<'_>, topic: &LedTopic, confirmed: &ConfirmedOffsets) {
+async fn trim(trimmer: &mut Trimmer<'_>, topic: &mut LedTopic, confirmed: &ConfirmedOffsets) {
     let broker = trimmer.broker();
-
-    // A group may have been added while the coordinators were being asked.
-    let Some(image) = broker.image() else {
-        return;
-    };
-    let current = image.topics.get(&topic.id);
-    if current.is_none_or(|current| current.config.retention_groups != topic.groups) {
-        return;
-    }
-
-    for &partition in &topic.partitions {
-        let entry = image.partition(partition);
-        if !entry.is_some_and(|entry| confirmed.have_followed(&topic.groups, &entry.losses)) {
-            continue;
-        }
-
+    for (&partition, log) in &mut topic.logs {
         let Some(view) = leader_view(broker, partition) else {
             continue;
         };
-        let end = confirmed.deletable_end(
-            &topic.groups,
-            partition,
-            view.high_watermark,
-            view.last_stable(),
-        );
-        if let Some(end) = end.filter(|end| *end > view.log_start) {
-            trimmer.trim(partition, view.leader_epoch, end).await;
+        let finished = finished_end(broker, &topic.rule, partition, &view, confirmed);
+        let Some(finished) = finished.filter(|end| *end > view.log_start) else {
+            continue;
+        };
+
+        if topic.rule.age_ms == Some(0) {
+            trimmer.trim(partition, view.leader_epoch, finished).await;
+        } else {
+            let now_ms = crate::clock::deletion_ms();
+            log.enforce(trimmer, partition, Some(finished), now_ms)
+                .await;
         }
     }
 }
 
-fn leader_view(broker: &Broker, partition: TopicPartition) -> Option<ReplicaView> {
-    let view = broker.view(partition)?.borrow().clone();
-    (view.role == Role::Leader).then_some(view)
+/// Returns the offset below which the groups of `rule` have finished a partition. Returns `None` if
+/// that is unknown, or if the topic's rule has changed while the coordinators were being asked.
+pub(super) fn finished_end(
+    broker: &Broker,
+    rule: &Rule,
+    partition: TopicPartition,
+    view: &ReplicaView,
+    confirmed: &ConfirmedOffsets,
+) -> Option<Offset> {
+    let image = broker.image()?;
+    let is_current = Rule::of(&image.topics.get(&partition.topic)?.config) == *rule;
+    if !is_current || !confirmed.have_followed(&rule.groups, &image.partition(partition)?.losses) {
+        return None;
+    }
+    confirmed.deletable_end(
+        &rule.groups,
+        partition,
+        view.high_watermark,
+        view.last_stable(),
+    )
 }

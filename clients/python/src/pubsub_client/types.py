@@ -16,6 +16,8 @@ class TopicOptions(TypedDict, total=False):
     retention_ms: int | None
     retention_bytes: int | None
     retention_groups: Sequence[str] | None
+    keep_finished: bool
+    follow_source_retention: bool
     compact: bool | None
     max_record_bytes: int | None
     dedup_window_ms: int | None

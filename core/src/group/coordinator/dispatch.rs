@@ -386,10 +386,9 @@ impl Groups {
         }
 
         let records_before = self.next.records.len();
-        self.work
-            .delete_topics(|id| id.group == *group, &mut self.next);
-        let ledgers = self.redrives.forget(|id| id.group == *group);
-        self.next.records.extend(ledgers);
+        let is_deleted = |id: &QueueId| id.group == *group;
+        self.leave_letters(is_deleted);
+        self.work.delete_topics(is_deleted, &mut self.next);
         self.next.records.extend(self.selectors.forget(group));
         self.next.records.extend(self.share_groups.forget(group));
         let offsets = self

@@ -8,13 +8,14 @@ use super::work::QueueId;
 use super::{Action, Groups};
 use crate::Mono;
 use crate::backup::{Progress, QUEUE_RANGES_MAX, RedrivenLetters};
+use crate::feature::Feature;
 use crate::group::GroupError;
 use crate::group::records::{self, Record};
 use crate::group::redrive::{
     Change, Ledger, LedgerId, Marks, Operation, Plan, RedriveReply, TooManyRanges,
 };
 use crate::ids::{GroupId, TopicId, TopicName, TopicPartition};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// The parts of a ledger's entries in a backup. Part 0 has its ranges.
 const FAILURES_PART: u32 = 1;
@@ -32,6 +33,9 @@ impl Groups {
             Operation::Return(plan) => return self.return_letters(now, id, plan, actions),
             Operation::Publish(_) => return Err(GroupError::Unavailable),
             Operation::Discard(_) => self.require_live(&id, id.dead_letter_topic)?,
+            Operation::ReadSettled(partition) => {
+                return Ok(RedriveReply::Settled(self.settled_letters(&id, partition)));
+            }
             Operation::Read(_) | Operation::ReadExcluded | Operation::Reinstate(..) => {}
         }
 
@@ -99,11 +103,10 @@ impl Groups {
         Ok(outcome)
     }
 
-    /// Makes dead letters pending again whose redriven jobs go with the `deleted` topics. No redrive
-    /// could otherwise return them to a queue that is restored or recreated.
-    pub(super) fn give_back_letters(&mut self, deleted: &BTreeSet<TopicId>) {
-        let redriven = self.work.export_redriven(self.swept).into_iter();
-        for jobs in redriven.filter(|it| deleted.contains(&it.id.topic)) {
+    /// Makes dead letters pending again whose redriven jobs go with their queues. No redrive could
+    /// otherwise return them to a queue that is restored or recreated.
+    pub(super) fn give_back_letters(&mut self, is_deleted: impl Fn(&QueueId) -> bool) {
+        for jobs in self.work.export_redriven(self.swept, is_deleted) {
             let is_of_group = |(id, _): &(&LedgerId, &Ledger)| {
                 id.group == jobs.id.group && id.dead_letter_topic == jobs.letters.topic
             };
@@ -118,6 +121,25 @@ impl Groups {
         }
     }
 
+    /// Must be called before a group's queues are deleted. The ledgers outlive them, so they must
+    /// tell a recreated queue all that it needs to know about its dead letters.
+    pub(super) fn leave_letters(&mut self, is_deleted: impl Fn(&QueueId) -> bool) {
+        self.give_back_letters(&is_deleted);
+
+        let image = self.image.as_ref();
+        if !image.is_some_and(|image| image.has(Feature::Discard)) {
+            return;
+        }
+        let ledgers = self.work.ids().filter_map(|id| self.ledger_of(id));
+        for id in Vec::from_iter(ledgers) {
+            let letter_queue = QueueId::new(&id.group, id.dead_letter_topic);
+            if is_deleted(&letter_queue) {
+                let processed = self.work.processed(&letter_queue);
+                self.redrives.keep_processed(id, processed, &mut self.next);
+            }
+        }
+    }
+
     /// Exports the unfinished redriven jobs, as entries of their dead-letter topics. Skips topics
     /// for which `name_of` returns `None`.
     pub(super) fn export_redriven_jobs(
@@ -126,7 +148,7 @@ impl Groups {
         name_of: impl Fn(TopicId) -> Option<String>,
     ) -> Vec<Progress> {
         let mut all = Vec::new();
-        for jobs in self.work.export_redriven(now) {
+        for jobs in self.work.export_redriven(now, |_| true) {
             let topic = name_of(jobs.id.topic).and_then(|it| TopicName::try_from(it.as_str()).ok());
             let Some((topic, name)) = topic.zip(name_of(jobs.letters.topic)) else {
                 continue;
@@ -238,10 +260,23 @@ impl Ledgers {
     }
 
     pub(super) fn redriven_or_discarded(&self, id: &LedgerId, partition: u32) -> Marks {
-        self.0.get(id).map_or_else(Marks::default, |ledger| {
-            let discarded = ledger.discarded_of(partition);
-            ledger.marks_of(partition).with(discarded.spans())
-        })
+        let ledger = self.0.get(id);
+        ledger.map_or_else(Marks::default, |it| it.redriven_or_discarded(partition))
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&LedgerId, &Ledger)> {
+        self.0.iter()
+    }
+
+    /// Records dead letters that workers have `processed` as discarded, which a redrive treats alike.
+    fn keep_processed(&mut self, id: LedgerId, processed: Vec<(u32, Marks)>, next: &mut Round) {
+        let empty = Ledger::default();
+        let ledger = self.0.get(&id).unwrap_or(&empty);
+        let not_redriven = |(at, marks): (u32, Marks)| (at, marks.without(&ledger.marks_of(at)));
+
+        // If the ranges do not fit, those dead letters become pending, which loses nothing.
+        let change = ledger.add_discarded(processed.into_iter().map(not_redriven).collect());
+        self.log(id, change.unwrap_or_default(), next);
     }
 
     /// Exports the ranges of redriven and discarded dead letters for a backup. A ledger yields one

@@ -150,6 +150,7 @@ impl Groups {
         }
 
         let is_deleted = |id: &QueueId| id.group == *group && topics.contains(&id.topic);
+        self.leave_letters(is_deleted);
         self.work.delete_topics(is_deleted, &mut self.next);
         let offsets = self
             .positions

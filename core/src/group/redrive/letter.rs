@@ -44,6 +44,7 @@ pub struct Letter {
     /// buffer from which it was read can be freed.
     batch: Batch,
     job: u64,
+    origin: (u32, Offset),
     is_notice: bool,
 }
 
@@ -58,7 +59,7 @@ fn source_of(headers: &Map<String, Value>) -> Option<((&str, &str), u32, Offset)
 }
 
 /// Returns the group and topic for which [`Letter::of`] accepts a record, if any.
-pub(super) fn queue_of(record: &Record<'_>) -> Option<(String, String)> {
+pub fn queue_of(record: &Record<'_>) -> Option<(String, String)> {
     let headers = serde_json::from_slice(record.headers).ok()?;
     let ((group, topic), ..) = source_of(&headers)?;
     Some((group.to_owned(), topic.to_owned()))
@@ -90,6 +91,7 @@ impl Letter {
             job: hash_of_key(
                 format!("{source_partition}/{source_offset}/{published}/{id}").as_bytes(),
             ),
+            origin: (source_partition, source_offset),
             is_notice: headers.contains_key(COMPACTED_HEADER),
         })
     }
@@ -97,6 +99,17 @@ impl Letter {
     /// Returns the offset in the dead-letter topic.
     pub fn offset(&self) -> Offset {
         self.batch.base_offset()
+    }
+
+    /// Returns the partition and the offset at which the headers say that the job was published.
+    pub fn origin(&self) -> (u32, Offset) {
+        self.origin
+    }
+
+    /// Returns whether this dead letter has the key and the value of `original`.
+    pub fn is_copy_of(&self, original: &Record<'_>) -> bool {
+        let own = self.record();
+        own.key == original.key && own.value_bytes() == original.value_bytes()
     }
 
     /// Returns the size of the record in memory, in bytes.

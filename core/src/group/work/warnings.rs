@@ -2,6 +2,7 @@
 //! expects.
 
 use super::{Settings, SettingsChange, Verdicts, WorkingOn};
+use crate::control::image::StoredConfig;
 use crate::group::GroupDescription;
 use crate::ids::{TopicId, TopicName};
 use crate::limits::WORK_RATE_PERIOD_MS_DEFAULT;
@@ -47,10 +48,11 @@ pub fn of_verdicts(verdicts: &Verdicts) -> Vec<String> {
 }
 
 /// Returns the warning about setting the retention time of the dead-letter topic `topic`, if any.
-pub fn of_dead_letter_retention(topic: &TopicName, has_retention_groups: bool) -> Option<String> {
-    has_retention_groups.then(|| {
+pub fn of_dead_letter_retention(topic: &TopicName, config: &StoredConfig) -> Option<String> {
+    (!config.retention_groups.is_empty() && !config.keep_finished).then(|| {
         format!(
-            "the dead-letter retention has no effect while the topic {topic} has retention groups"
+            "the dead-letter retention has no effect while the topic {topic} has retention groups \
+             without keep_finished"
         )
     })
 }

@@ -54,6 +54,7 @@ const SITUATIONS: &[&str] = &[
     "a repeated dead letter is redriven",
     "a dead letter is discarded",
     "retention deletes finished jobs",
+    "a dead letter follows the retention of its source",
     "a share consumer acknowledges a job",
     "a FIFO message is sent again",
     "several messages of a FIFO group are in flight",

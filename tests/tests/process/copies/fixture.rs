@@ -60,7 +60,7 @@ async fn topic_settings(site: &Site, way: Way) {
         "partitioner": "crc32c", "dedup_window_ms": HOUR_MS, "index_keys": true,
         "kafka_settings": {"message.timestamp.type": "LogAppendTime"},
         "value_format": "json", "key_format": "bytes", "validation": "report",
-        "schema": {"type": "object"},
+        "schema": {"type": "object"}, "follow_source_retention": true,
     });
     alter("configured", settings).await;
     // Mirrors refuse a topic with unclean elections.

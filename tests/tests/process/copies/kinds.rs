@@ -105,8 +105,8 @@ pub(super) const KINDS: &[Kind] = &[
     // Topics.
     copied("TopicEntry::name partitions grown", Topic("configured"), "/partitions /grown"),
     copied("TopicEntry::config", Get("/admin/topics/table"), "/config"),
-    copied("StoredConfig::retention_ms retention_bytes retention_groups max_record_bytes
-            compression partitioner dedup_window_ms kafka_settings index_keys value_format
+    copied("StoredConfig::retention_ms retention_bytes retention_groups keep_finished
+            follow_source_retention max_record_bytes compression partitioner dedup_window_ms kafka_settings index_keys value_format
             key_format validation schema",
         Topic("configured"), "/config/{}"),
     copied("StoredConfig::compact", Topic("table"), "/config/{}"),

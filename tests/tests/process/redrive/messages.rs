@@ -13,7 +13,7 @@ async fn setting_the_dead_letter_retention_warns_if_retention_groups_override_it
     let (code, output) = queue.cli(&set).await;
     assert!(code == 0 && !output.contains(&warning), "{output}");
 
-    let alter = format!("topic alter {topic}.dead --retention-group {group}");
+    let alter = format!("topic alter {topic}.dead --retention-group {group} --keep-finished false");
     let (code, output) = queue.cli(&alter).await;
     assert_eq!(code, 0, "{output}");
 

@@ -190,22 +190,50 @@ async fn a_reported_record_is_stored_counted_and_logged_without_its_value() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_redrive_skips_dead_letters_that_are_invalid() {
+async fn a_redrive_returns_what_the_topic_once_accepted_but_no_forged_invalid_value() {
     let cluster = CLUSTER.get().await;
-    let topic = Topic::create(&cluster, json!({})).await;
-    assert_eq!(topic.produce(&[INVALID, VALID], None).await.0, 0);
+    let topic = Topic::create(&cluster, orders("enforce")).await;
+    assert_eq!(topic.produce(&[VALID], None).await.0, 0);
+    topic
+        .publish(json!({"key": "k", "value": {"total": 3}}))
+        .await;
     topic.dead_letter(&topic.take(json!({})).await).await;
-    topic.await_dead_letters(2, "").await;
+    let written = topic.await_dead_letters(2, "").await;
 
-    topic.alter(orders("enforce")).await;
+    let mut stricter = orders("enforce");
+    stricter["schema"]["required"] = json!(["currency"]);
+    topic.alter(stricter).await;
+
+    // Each forgery differs from the record at offset 1 in one respect. The last one is valid anyway.
+    for (key, value, partition, offset) in [
+        ("k", json!({"total": 4}), 0, 1),
+        ("other", json!({"total": 3}), 0, 1),
+        ("k", json!({"total": 3}), 1, 1),
+        ("k", json!({"total": 3}), 0, 2),
+        ("k", json!({"total": 3}), 0, u64::MAX),
+        ("k", json!({"total": 5, "currency": "EUR"}), 0, 9),
+    ] {
+        let mut headers = written[1]["headers"].clone();
+        headers["dead-letter-partition"] = json!(format!("{partition}"));
+        headers["dead-letter-offset"] = json!(format!("{offset}"));
+        let forged = json!({"key": key, "value": value, "headers": headers});
+        let published = topic.send("POST /topics/{}.dead/publish", forged).await;
+        published.expect(200);
+    }
+
     let redriven = topic.send("POST /groups/{}/redrive", json!({"topic": topic.name}));
     let redriven = redriven.await.expect(200);
-    assert_eq!(redriven["redriven"], 1, "{redriven}");
-    let reason = redriven["skipped"][0]["reason"].as_str().unwrap();
-    assert!(reason.contains("at /total"), "{reason}");
+    assert_eq!(redriven["redriven"], 3, "{redriven}");
+    let skipped = items(&redriven["skipped"]);
+    assert_eq!(skipped.len(), 5, "{redriven}");
+    assert!(skipped[0]["reason"].to_string().contains("original record"));
+
     let jobs = topic.take(json!({})).await;
-    let valid: serde_json::Value = serde_json::from_slice(VALID).unwrap();
-    assert_eq!((jobs.len(), &jobs[0]["value"]), (1, &valid));
+    let totals = Vec::from_iter(
+        jobs.iter()
+            .map(|job| job["value"]["total"].as_u64().unwrap()),
+    );
+    assert_eq!(totals[..2], [2, 3]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,6 +9,7 @@ use crate::service::groups::coordinator::coordinator_deadline;
 use crate::service::{Service, admin};
 use pubsub_core::backup::Progress;
 use pubsub_core::feature::Feature;
+use pubsub_core::group::redrive::{LedgerId, Settled};
 use pubsub_core::group::requests;
 use pubsub_core::ids::{Offset, TopicId};
 use pubsub_core::peer::Change;
@@ -72,4 +73,17 @@ pub(crate) async fn of(service: &Service, topic: TopicId) -> ServiceResult<Holds
     tokio::time::timeout_at(deadline, asked)
         .await
         .unwrap_or_else(|_| Err(unavailable("a group coordinator does not respond")))
+}
+
+/// Returns the dead letters in a partition that one queue no longer needs.
+///
+/// # Errors
+/// 503 if its coordinator does not respond.
+pub(crate) async fn settled(
+    service: &Service,
+    ledger: LedgerId,
+    partition: u32,
+) -> ServiceResult<Settled> {
+    let request = requests::settled_dead_letters(ledger, partition);
+    Box::pin(service.group(request, Instant::now() + TIMEOUT)).await
 }

@@ -1,5 +1,6 @@
 //! Finding and reading the dead letters of a queue, with the caller's grants and quotas.
 
+use super::originals::Originals;
 use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
@@ -320,6 +321,9 @@ impl Source<'_> {
 
     /// Returns the dead letters that the queue's topic rejects, by their index. Anyone who may
     /// publish to the dead-letter topic could otherwise bypass validation.
+    ///
+    /// A copy of a record that the topic holds is not rejected. That record was accepted under the
+    /// settings of its time, and a job that merely waits is not checked again either.
     pub(super) async fn rejections(
         &self,
         letters: &[&Letter],
@@ -333,7 +337,18 @@ impl Source<'_> {
         let value_of = |letter: &&Letter| Some(letter.record().value_bytes()?.into_owned().into());
         let values = Values::Listed(letters.iter().map(value_of).collect());
         let found = findings(self.service, self.cx, &self.topic, values, explained_max).await?;
-        Ok(found.explained.into_iter().collect())
+
+        // In this order, one read serves all dead letters whose originals are near each other.
+        let mut invalid = Vec::from_iter(found.explained);
+        invalid.sort_by_key(|(index, _)| letters[*index].origin());
+        let mut originals = Originals::new(self.service, &self.topic);
+        let mut rejections = BTreeMap::new();
+        for (index, violation) in invalid {
+            if !originals.has(letters[index]).await? {
+                rejections.insert(index, violation);
+            }
+        }
+        Ok(rejections)
     }
 
     /// If the dead-letter topic is an SQS queue, finishes redriven dead letters there, so that a

@@ -68,6 +68,7 @@ struct Retention {
     #[serde(deserialize_with = "size")]
     bytes_per_partition: Option<u64>,
     groups: BTreeSet<GroupId>,
+    keep_finished: Option<bool>,
 }
 
 #[derive(Default, Deserialize)]
@@ -162,6 +163,7 @@ impl Manifest {
             .with_retention_ms(spec.retention.duration)
             .with_retention_bytes(spec.retention.bytes_per_partition)
             .with_retention_groups(Some(spec.retention.groups).filter(|groups| !groups.is_empty()))
+            .with_keep_finished(spec.retention.keep_finished)
             .with_compact((spec.cleanup_policy == CleanupPolicy::Compact).then_some(true))
             .with_max_record_bytes(spec.max_record_bytes)
             .with_compression(match spec.compression {

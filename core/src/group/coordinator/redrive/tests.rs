@@ -4,7 +4,7 @@ use super::*;
 use crate::control::Ticket;
 use crate::control::image::{Image, Op, StoredConfig, TopicEntry};
 use crate::group::coordinator::Input;
-use crate::group::redrive::{Candidate, redriven_partition};
+use crate::group::redrive::{Candidate, Tally, redriven_partition};
 use crate::group::work::jobs::{JobId, JobOperation};
 use crate::group::work::{Found, Receipt, SettingsChange, Take, Verdicts, WorkRequest};
 use crate::group::{GroupReply, GroupRequest};
@@ -354,16 +354,45 @@ fn jobs_are_deleted_with_either_topic_and_the_ledger_only_with_its_own() {
 }
 
 #[test]
-fn jobs_and_the_ledger_are_deleted_with_their_group() {
+fn a_deleted_group_gives_back_its_unfinished_jobs_and_leaves_its_ledger() {
     let mut site = Site::new();
-    site.redrive(&[4]);
+    site.redrive(&[4, 5]);
+    site.process(1);
+    let settled = |site: &Site| site.groups.settled_letters(&id(), PARTITION).offsets;
+    assert!(settled(&site).contains(4) && !settled(&site).contains(5));
+
     site.request(GroupRequest::Delete { group: id().group });
 
     let live = site.groups.require_live(&id(), QUEUE);
     assert_eq!(live, Err(GroupError::NotFound));
 
     site.fail_over();
-    assert!(site.groups.export(0, name_of).is_empty());
+    assert!(site.groups.work.holds(DEAD).is_empty());
+    assert!(settled(&site).contains(4) && !settled(&site).contains(5));
+}
+
+#[test]
+fn the_ledger_of_a_deleted_group_goes_with_its_dead_letters() {
+    let mut site = Site::new();
+    site.redrive(&[4]);
+    site.process(1);
+    let keeps_ledger_at = |site: &mut Site, log_start| {
+        let mut tally = Tally::default();
+        tally.trim(log_start);
+        tally.is_complete = true;
+        let tally = Arc::new(tally);
+        let tallies = [(DEAD, vec![tally; PARTITION as usize + 1])];
+        site.step(Input::Tallies(Arc::new(tallies.into())));
+
+        site.fail_over();
+        site.groups.redrives.0.contains_key(&id())
+    };
+    assert!(keeps_ledger_at(&mut site, 5));
+
+    site.request(GroupRequest::Delete { group: id().group });
+    assert_eq!(site.groups.dead_letter_topics(), [DEAD].into());
+    assert!(keeps_ledger_at(&mut site, 4));
+    assert!(!keeps_ledger_at(&mut site, 5));
 }
 
 #[test]

@@ -117,9 +117,13 @@ impl Work {
             .collect()
     }
 
-    pub(in crate::group::coordinator) fn export_redriven(&self, now: Mono) -> Vec<RedrivenJobs> {
+    pub(in crate::group::coordinator) fn export_redriven(
+        &self,
+        now: Mono,
+        is_wanted: impl Fn(&QueueId) -> bool,
+    ) -> Vec<RedrivenJobs> {
         let mut all = Vec::new();
-        for (id, topic) in &self.topics {
+        for (id, topic) in self.topics.iter().filter(|(id, _)| is_wanted(id)) {
             for (at, queue) in topic.redriven() {
                 if let Some((topic, partition)) = queue.letter_topic().zip(letter_partition(*at)) {
                     let (unfinished, retries) = queue.export_redriven(now);

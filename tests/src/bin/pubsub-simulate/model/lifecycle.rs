@@ -65,6 +65,8 @@ impl Run {
                 && config["validation"].as_str().unwrap_or("off") == validation.name()
                 && config["schema"].is_null() == validation.is_default()
                 && config["retention_ms"].is_null()
+                && config["retention_groups"].is_null()
+                && (config["follow_source_retention"] == true) == (topic >= TOPICS)
                 && (config["partitioner"] == "murmur2") != *crc32c
                 && config["value_format"] == if validation.is_default() { "auto" } else { "json" }
                 // Do not compare `max_record_bytes` for a dead-letter topic, because brokers set
@@ -283,14 +285,8 @@ impl Run {
 
     /// Sets a short retention time, so that retention deletes every record of a topic.
     pub(super) async fn trim(&mut self, topic: usize) -> Result<()> {
-        // Use a retention time of one second, not less. A retention check that starts with this
-        // setting may still be running when the next test operation publishes records. Those
-        // records must be too new for that check to delete.
-        self.alter(
-            topic,
-            json!({"retention_ms": u64::try_from(scaled(Duration::from_secs(1)).as_millis())?}),
-        )
-        .await?;
+        self.alter(topic, json!({"retention_ms": short_retention_ms()?}))
+            .await?;
         let model = &mut self.topics[topic];
         model
             .partitions
@@ -298,7 +294,10 @@ impl Run {
             .for_each(|log| log.start = log.records.len());
         let starts: Vec<_> = model.partitions.iter().map(|log| log.start).collect();
         self.await_starts(topic, &starts).await?;
+        self.trim_dead_letters(topic).await?;
         self.alter(topic, json!({"retention_ms": null})).await?;
+        self.await_metadata(topic).await?;
+
         for queue in 0..2 {
             // Acknowledge the jobs that are in flight. This must succeed even though retention has
             // deleted their records.
@@ -306,7 +305,44 @@ impl Run {
             let jobs = &mut self.topics[topic].queues[queue].jobs;
             jobs.retain(|position, _| is_redriven(*position));
         }
-        self.await_metadata(topic).await
+        Ok(())
+    }
+
+    /// Waits until a topic's short retention has deleted the dead letters that its queues no longer
+    /// need, up to the first one that they do.
+    async fn trim_dead_letters(&mut self, topic: usize) -> Result<()> {
+        let (model, letters) = (&self.topics[topic], &self.topics[topic + TOPICS]);
+        let is_settled = |position: Position| {
+            let failed_in = letters.record(position).failed_in();
+            model.queues.iter().any(|queue| {
+                failed_in == Some((model.name.as_str(), queue.group.as_str()))
+                    && queue.has_settled(position)
+            })
+        };
+
+        let mut starts = Vec::new();
+        for (partition, log) in letters.partitions.iter().enumerate() {
+            let mut offsets = log.start..log.records.len();
+            let first_needed = offsets.find(|offset| !is_settled((partition, *offset)));
+            starts.push(first_needed.unwrap_or(log.records.len()));
+        }
+        let mut logs = letters.partitions.iter().zip(&starts);
+        if logs.all(|(log, start)| log.start == *start) {
+            return Ok(());
+        }
+        self.await_starts(topic + TOPICS, &starts).await?;
+        self.reach("a dead letter follows the retention of its source", true);
+
+        let logs = &mut self.topics[topic + TOPICS].partitions;
+        for (log, start) in logs.iter_mut().zip(&starts) {
+            log.start = *start;
+        }
+        let is_retained = |(partition, offset): &Position| *offset >= starts[*partition];
+        for queue in &mut self.topics[topic].queues {
+            queue.redriven.retain(is_retained);
+            queue.discarded.retain(is_retained);
+        }
+        Ok(())
     }
 
     /// Waits until every replica's log starts at the offset of its partition.
@@ -333,6 +369,8 @@ impl Run {
     /// Sets `retention_groups`, and waits until each partition starts at the queue's first
     /// unfinished job. Does nothing if the queue may skip records, because it does so only when it
     /// reaches them.
+    ///
+    /// The first queue gives up finished records, and the second one outlasts a short age limit.
     pub(super) async fn trim_finished(&mut self, topic: usize, queue: usize) -> Result<()> {
         let model = &self.topics[topic];
         let unfinished = model.unfinished(queue);
@@ -352,16 +390,18 @@ impl Run {
             return Ok(());
         }
 
-        let groups = json!({"retention_groups": [model.queues[queue].group]});
-        self.alter(topic, groups).await?;
+        let mut settings = match queue {
+            0 => json!({"keep_finished": false}),
+            _ => json!({"retention_ms": short_retention_ms()?}),
+        };
+        settings["retention_groups"] = json!([model.queues[queue].group]);
+        self.alter(topic, settings).await?;
         self.await_starts(topic, &starts).await?;
+        self.trim_dead_letters(topic).await?;
 
-        self.alter(topic, json!({"retention_groups": null})).await?;
-        self.caller
-            .everywhere(&self.path(topic), |found| {
-                found.json()["config"]["retention_groups"].is_null()
-            })
-            .await?;
+        let forever = json!({"retention_groups": null, "retention_ms": null});
+        self.alter(topic, forever).await?;
+        self.await_metadata(topic).await?;
 
         for (partition, start) in starts.into_iter().enumerate() {
             self.advance_start(topic, partition, start).await?;
@@ -682,4 +722,11 @@ impl Run {
         let warnings = self.caller.pubsub(self.via, arguments).await?;
         Ok(format!("{failure}{warnings}"))
     }
+}
+
+/// Returns a retention time of one second, not less. A retention check that starts with this setting
+/// may still be running when the next test operation publishes records. Those records must be too
+/// new for that check to delete.
+fn short_retention_ms() -> Result<u64> {
+    Ok(scaled(Duration::from_secs(1)).as_millis().try_into()?)
 }

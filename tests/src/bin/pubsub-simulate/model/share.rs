@@ -82,14 +82,16 @@ pub(super) fn script() -> Vec<Operation> {
 }
 
 impl Run {
-    /// Does nothing if the topic has dead letters, because a deleted queue forgets its redrives.
+    /// Resets or deletes a queue. A deleted one remembers which dead letters it has settled. The reset
+    /// is left out if the topic has dead letters, because it would keep the redriven jobs.
     pub(super) async fn replay_share(
         &mut self,
         topic: usize,
         queue: usize,
         deletes: bool,
     ) -> Result<()> {
-        if !self.topics[topic + TOPICS].partitions.is_empty() {
+        let has_letters = !self.topics[topic + TOPICS].partitions.is_empty();
+        if has_letters && !deletes {
             return Ok(());
         }
         self.ack_all(topic, queue).await?;
@@ -121,11 +123,13 @@ impl Run {
             ensure!(code == 0, "{api:?} returned error code {code}");
         }
 
+        self.topics[topic].queues[queue].give_back_letters();
         self.topics[topic].queues[queue].clear();
         if deletes {
             self.topics[topic].queues[queue].pacing = [0, 0];
             self.topics[topic].queues[queue].fair = false;
             self.create_queue(topic, queue).await?;
+            self.check_dead_letters(topic, queue).await?;
         }
         self.check_queue(topic, queue).await
     }

@@ -140,8 +140,16 @@ impl Queue {
         }
     }
 
+    /// Returns whether a dead letter was discarded, or was redriven and has no unfinished job.
+    pub(super) fn has_settled(&self, letter: Position) -> bool {
+        let job = (REDRIVEN + letter.0, letter.1);
+        let is_unfinished =
+            self.returned.contains_key(&job) && self.jobs.get(&job) != Some(&Job::Finished);
+        self.discarded.contains(&letter) || (self.redriven.contains(&letter) && !is_unfinished)
+    }
+
     /// Makes the dead letters of unfinished redriven jobs pending again, as the deletion of the
-    /// queue's topic does. Returns whether there were any.
+    /// queue or its topic does. Returns whether there were any.
     pub(super) fn give_back_letters(&mut self) -> bool {
         let count = self.redriven.len();
         for position in self.returned.keys() {
