@@ -53,11 +53,14 @@ const FILES: &[(&str, &[u8])] = files![
     "mirror.js",
     "overview.js",
     "pager.js",
+    "position.js",
+    "preview.js",
     "publish.js",
     "purge.js",
     "queue.js",
     "record.js",
     "redrive.js",
+    "reset.js",
     "resource.js",
     "scan.js",
     "search.js",
@@ -71,6 +74,7 @@ const FILES: &[(&str, &[u8])] = files![
     "tenants.js",
     "topic.js",
     "topics.js",
+    "units.js",
     "value.js",
 ];
 

@@ -1,0 +1,1 @@
+// Positions in a topic as people type them: offsets and times.

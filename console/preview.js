@@ -1,0 +1,1 @@
+// Shows what an operation would delete, skip or repeat, and then confirms exactly that.

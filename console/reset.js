@@ -1,0 +1,1 @@
+// Resets a group's offsets.

@@ -1,0 +1,1 @@
+// Durations and sizes in fields, with the grammar of the command-line tool.
