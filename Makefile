@@ -78,7 +78,7 @@ operator: ## Test the operator and the chart against a real Kubernetes API (REST
 	cargo build --workspace --bins --tests
 	cargo test $(KUBERNETES_TESTS) --test operator --test chart -- --include-ignored
 
-sqs-applications: setup ## Run Celery, sqs-consumer, the Go SDK and Spring Cloud AWS on SQS queues, through a broker kill (NAME=part of a name)
+sqs-applications: setup ## Run Celery, sqs-consumer, the Go SDK, Spring Cloud AWS and Symfony on SQS queues, through a broker kill, and OpenTofu (NAME=part of a name)
 	@scripts/sqs.sh applications "$(NAME)"
 
 suite: setup ## Run one of the other test suites (SUITE=name; without it, lists them)

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# conda-tool.sh PROGRAM PACKAGE VERSION VARIABLE   prints the path of a program that tests need
+# conda-tool.sh PROGRAM PACKAGE VERSION VARIABLE [PATH]   prints the path of a program that tests need
 # The first call installs the package from conda-forge. If the environment variable is set, it names a program to use instead.
+# PATH is where the package puts it, by default bin/PROGRAM.
 set -euo pipefail
 
 program=$1 package=$2 version=$3 variable=$4
@@ -23,4 +24,4 @@ if [ ! -e "$place/installed" ]; then
     micromamba create --quiet --yes --prefix "$place" --override-channels --channel conda-forge "$package=$version" >&2
     touch "$place/installed"
 fi
-printf '%s\n' "$place/bin/$program"
+printf '%s\n' "$place/${5:-bin/$program}"

@@ -3,7 +3,8 @@
 #
 #   sqs.sh [tests PATTERN]        boto3 beside moto, other protocols on the same queue, backups and promotions,
 #                                 and awkward values through every writer and reader
-#   sqs.sh applications [PATTERN] Celery, sqs-consumer, the Go SDK and Spring Cloud AWS, through a broker kill
+#   sqs.sh applications [PATTERN] Celery, sqs-consumer, the Go SDK, Spring Cloud AWS and Symfony Messenger, through
+#                                 a broker kill, and the life of a queue under OpenTofu
 #
 # A pattern is that of `pytest -k`.
 set -euo pipefail
