@@ -189,11 +189,11 @@ pub struct Progress {
     /// If present, the topic is a dead-letter topic, and this is all that the entry holds: it sets no committed offset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redriven: Option<RedrivenLetters>,
-    /// The selectors with which a consumer without a group has read the topic. Importing any requires feature level 9.
+    /// The selectors with which a consumer without a group has read the topic.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub selectors: Vec<Selector>,
-    /// Above 0, the entry has further acknowledged jobs and retries of a large queue, `redriven.failures` or `redriven.unfinished`. Importing it requires feature level 10.
+    /// Above 0, the entry has further acknowledged jobs and retries of a large queue, `redriven.failures` or `redriven.unfinished`.
     #[serde(default, skip_serializing_if = "is_first")]
     pub part: u32,
 }
@@ -214,7 +214,7 @@ pub struct RedrivenLetters {
     /// Ascending ranges, each a first offset, an exclusive end, and the number of the queue's dead letters between them.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<Vec<u64>>))]
     pub ranges: Marks,
-    /// The dead letters that were discarded, in the same form. Importing any requires feature level 9.
+    /// The dead letters that were discarded, in the same form.
     #[serde(default, skip_serializing_if = "Marks::is_empty")]
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<Vec<u64>>))]
     pub discarded: Marks,

@@ -318,16 +318,17 @@ pub(crate) fn shown(manifest: &Manifest) -> String {
                 .to_string(),
         ]);
     }
-    let groups = manifest.groups.len();
-    let grants = entries(&manifest.grants);
-    let tenants = entries(&manifest.tenants);
-    let tenants = if tenants == 0 {
-        String::new()
-    } else {
-        format!(", {tenants} tenant(s)")
+    let access = [&manifest.tenants, &manifest.grants].map(entries);
+    let rest = shown_rest(manifest.groups.len(), 0, access);
+    format!("{rows}\n\n{rest}, started at {}", manifest.started)
+}
+
+/// Names what was saved or restored besides the topics.
+pub(crate) fn shown_rest(groups: usize, delayed: u64, [tenants, grants]: [u64; 2]) -> String {
+    let if_any = |count, what| match count {
+        0 => String::new(),
+        _ => format!(", {count} {what}(s)"),
     };
-    format!(
-        "{rows}\n\nand {groups} consumer group(s){tenants} and {grants} grant(s), started at {}",
-        manifest.started
-    )
+    let (delayed, tenants) = (if_any(delayed, "delayed record"), if_any(tenants, "tenant"));
+    format!("and {groups} consumer group(s){delayed}{tenants} and {grants} grant(s)")
 }

@@ -9,13 +9,13 @@ mod topics;
 
 use crate::backup::{
     AT_ONCE, Failures, Manifest, Missing, Origin, Repository, SavedGroup, SavedTopic, StorageArgs,
-    Verifier, catalog, files, progress as progress_bar, salvage, shown, warn_of_omissions,
+    Verifier, catalog, files, progress as progress_bar, salvage, shown, shown_rest,
+    warn_of_omissions,
 };
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, table};
 use crate::signals::say;
-use crate::snapshot;
 use clap::Args;
 use futures::StreamExt;
 use import::Import;
@@ -117,8 +117,8 @@ struct RestoredTopic {
 struct Restored {
     topics: Vec<RestoredTopic>,
     groups: usize,
-    grants: usize,
-    tenants: usize,
+    grants: u64,
+    tenants: u64,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     missing: Vec<Missing>,
 }
@@ -256,14 +256,6 @@ impl<'a> Restore<'a> {
     /// Restores everything, and returns a summary of the parts that completed. Returns `None` if
     /// the cluster cannot take the backup, or stopped responding.
     async fn all(&self, failures: &mut Failures) -> Option<Restored> {
-        let progress = &match self.require_feature_level().await {
-            Ok(level) => ProgressImport::new(&self.client, level >= Feature::Release0_6.level()),
-            Err(failure) => {
-                failures.add_about("import".to_owned(), failure);
-                return None;
-            }
-        };
-
         let admin = self.client.admin();
         let is_copy = self.args.rename.is_some();
         let namespaces = &match Namespaces::read(&admin, &self.manifest.topics, is_copy).await {
@@ -275,6 +267,13 @@ impl<'a> Restore<'a> {
         };
 
         let mut targets = self.prepare(failures).await?;
+        let progress = &match ProgressImport::new(&self.client, self.origin, is_copy).await {
+            Ok(progress) => progress,
+            Err(error) => {
+                failures.add_about("import".to_owned(), error.into());
+                return None;
+            }
+        };
         let absent = self.fill(&targets, failures).await?;
         targets.retain(|target| !failures.has(&target.topic.name));
         let mut groups_of: BTreeMap<&str, Vec<&SavedGroup>> = BTreeMap::new();
@@ -349,58 +348,38 @@ impl<'a> Restore<'a> {
         Some(restored)
     }
 
-    /// Checks that the cluster can store everything that the backup holds. Returns its feature level.
-    async fn require_feature_level(&self) -> Result<u16, Failure> {
-        let level = self.manifest.required_level();
-
-        // The check needs a topic that the token may import into, but the topic need not exist. The
-        // last name is for a backup without topics. A token that may use none of the names cannot
-        // restore anything.
-        let backup = Backup::new(&self.client);
-        let names = self.manifest.topics.iter().map(|topic| topic.name.as_str());
-        for name in names.chain(["restore"]) {
-            let Err(error) = backup.require_feature_level(name, level).await else {
-                break;
-            };
-            match error.problem_code() {
-                Some(ProblemCode::TopicNotFound | ProblemCode::UnexpectedEnd) => break,
-                Some(ProblemCode::Forbidden | ProblemCode::QuotaExceeded) => {}
-                Some(ProblemCode::ValidationFailed | ProblemCode::Unsupported) => {
-                    return Err(Failure::from(error).hint(format!(
-                        "nothing was restored: this backup needs feature level {level}. Upgrade all \
-                         brokers to a version that has it, and retry ten minutes later"
-                    )));
-                }
-                _ => return Err(error.into()),
-            }
-        }
-        Ok(snapshot::topics(&self.client, false).await?.feature_level)
-    }
-
-    /// Creates the topics.
+    /// Creates the topics, unless the cluster cannot store everything that the backup holds.
     async fn prepare(&self, failures: &mut Failures) -> Option<Vec<Target<'a>>> {
         let backup = Backup::new(&self.client);
+        let level = self.manifest.feature_level.unwrap_or(0);
+        let level = level.max(Feature::Snapshots.level());
         let mut targets = Vec::new();
         let dead_letter_topics = self
             .manifest
             .dead_letter_topics(&self.manifest.topic_names());
         for topic in &self.manifest.topics {
             let holds_dead_letters = dead_letter_topics.contains(&topic.name);
-            // An empty import changes nothing, but shows whether the token may import. A quota does
-            // not matter yet, because an earlier run may have restored all records.
+            // This also shows whether the token may import. A quota does not matter yet, because an
+            // earlier run may have restored all records.
             let harmless = [
                 ProblemCode::TopicNotFound,
                 ProblemCode::UnexpectedEnd,
                 ProblemCode::QuotaExceeded,
             ];
-            let created = match backup.import(&topic.name, 0, 0..0, &[]).await {
-                Err(error)
-                    if !error
-                        .problem_code()
-                        .is_some_and(|it| harmless.contains(&it)) =>
-                {
-                    Err(error.into())
+            let too_old = [ProblemCode::ValidationFailed, ProblemCode::Unsupported];
+            let is_among = |error: &CallError, codes: &[ProblemCode]| {
+                error.problem_code().is_some_and(|it| codes.contains(&it))
+            };
+            let created = match backup.require_feature_level(&topic.name, level).await {
+                Err(error) if is_among(&error, &too_old) => {
+                    let hint = format!(
+                        "nothing was restored: this backup needs feature level {level}. Upgrade all \
+                         brokers to a version that has it, and retry ten minutes later"
+                    );
+                    failures.add_about("import".to_owned(), Failure::from(error).hint(hint));
+                    return None;
                 }
+                Err(error) if !is_among(&error, &harmless) => Err(error.into()),
                 _ => topics::create(&self.client, topic, self.args.rf, holds_dead_letters).await,
             };
             match created {
@@ -462,12 +441,11 @@ impl<'a> Restore<'a> {
         &self,
         Target { topic, found }: Target<'a>,
         groups: &[&SavedGroup],
-        progress: &ProgressImport,
+        progress: &ProgressImport<'_>,
         namespaces: &Namespaces,
     ) -> Failures {
         let backup = Backup::new(&self.client);
         let admin = self.client.admin();
-        let origin = self.origin;
         let mut failures = Failures::default();
         // The manifest has the groups' offsets too, which stand in for lost progress. Version 1 has
         // nothing else.
@@ -485,41 +463,29 @@ impl<'a> Restore<'a> {
                 ));
                 kept_queues = queues::existing(&admin, &topic.name, groups).await?;
             }
-            let is_copy = self.args.rename.is_some();
-            progress.run(origin, topic, is_copy, &mut failures).await?;
+            let stand_ins = if lacks_progress { groups } else { &[] };
+            progress.run(topic, stand_ins, &mut failures).await?;
             for group in groups {
                 let name = group.group.as_str();
-                if failures.has_of_group(&topic.name, name) {
+                if failures.has_of_group(&topic.name, name) || kept_queues.contains(name) {
                     continue;
                 }
-                let restored = async {
-                    if lacks_progress {
-                        progress::commit_offsets(&admin, topic, group).await?;
+                // Only after the offsets: the settings may make a group without offsets start at the
+                // latest one, which would skip all restored records.
+                for settings in group.work.iter().filter(|work| work.topic == topic.name) {
+                    match queues::configure(&admin, self.manifest, name, settings).await {
+                        Err(error @ CallError::Refused { .. }) => {
+                            progress::add_group_failure(&mut failures, &topic.name, name, error);
+                        }
+                        configured => configured?,
                     }
-                    if kept_queues.contains(name) {
-                        return Ok(());
-                    }
-                    // Apply the work queue settings only after the group's offsets are restored.
-                    // The settings may make a group without offsets start at the latest offset,
-                    // which would skip all restored records.
-                    for settings in group.work.iter().filter(|work| work.topic == topic.name) {
-                        queues::configure(&admin, self.manifest, name, settings).await?;
-                    }
-                    Ok(())
-                };
-                match restored.await {
-                    Ok(()) => {}
-                    Err(error @ CallError::Refused { .. }) => {
-                        progress::add_group_failure(&mut failures, &topic.name, name, error)
-                    }
-                    Err(error) => return Err(error.into()),
                 }
             }
             // Import delayed records only after the regular records, because the brokers publish
             // overdue delayed records to the topic immediately. That must not happen while its
             // partitions are still being restored.
             if !found.is_original {
-                state::import_delayed(&backup, origin, topic).await?;
+                state::import_delayed(&backup, self.origin, topic).await?;
             }
             if found.is_in_use {
                 Ok(())
@@ -554,26 +520,8 @@ fn restored_table(restored: &Restored) -> String {
             topic.records.to_string(),
         ]);
     }
-    let Restored {
-        groups,
-        grants,
-        tenants,
-        ..
-    } = restored;
-    let tenants = if *tenants == 0 {
-        String::new()
-    } else {
-        format!(", {tenants} tenant(s)")
-    };
-    let delayed: u64 = restored
-        .topics
-        .iter()
-        .filter_map(|topic| topic.delayed_records)
-        .sum();
-    let delayed = if delayed == 0 {
-        String::new()
-    } else {
-        format!(", {delayed} delayed record(s)")
-    };
-    format!("{rows}\n\nand {groups} consumer group(s){delayed}{tenants} and {grants} grant(s)")
+    let delayed = restored.topics.iter().filter_map(|it| it.delayed_records);
+    let access = [restored.tenants, restored.grants];
+    let rest = shown_rest(restored.groups, delayed.sum(), access);
+    format!("{rows}\n\n{rest}")
 }

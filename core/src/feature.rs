@@ -21,7 +21,7 @@ pub enum Feature {
     Compaction,
     /// Brokers store the state of work queues, and delayed records.
     Queues,
-    /// Batches and the progress of consumers can be imported from a backup.
+    /// The image holds the time of the last backup.
     Backups,
     /// Delayed records can be cancelled. For that, a broker must write to its log which records it
     /// is about to deliver. Older brokers do not.
@@ -73,8 +73,8 @@ pub enum Feature {
     Notices,
     /// Brokers respond to [`crate::peer::request::GroupReports`].
     GroupReports,
-    /// Topics can be frozen or mirrors, and brokers serve the requests of `pubsub mirror`.
-    Mirroring,
+    /// Backups can be restored, and topics can be frozen or mirrors.
+    Snapshots,
     /// A Kafka consumer can wait for records at a follower in its zone.
     FollowerFetching,
     /// Jobs can be snoozed, looked up and cancelled, and a queue can have a rate limit and jitter.
@@ -100,12 +100,8 @@ pub enum Feature {
     NegativeOffsets,
     /// In a token for end users, the hash of the issuer's static token is encrypted.
     EncryptedIssuers,
-    /// The image holds where a promoted mirror's logs ended, so that its source's readers can resume.
-    InheritedPositions,
     /// Coordinators store selectors for single principals once a group's shared ones are used up.
     ReservedSelectors,
-    /// A mirror's worker can remove a group's selector.
-    SelectorRemoval,
     /// A queue's state in one partition can exceed one log record, and one entry of a backup.
     LargeQueues,
     /// A worker can choose the timeout of a delivery.
@@ -141,8 +137,6 @@ pub enum Feature {
     SkippedKeys,
     /// The image holds which tombstones may have expired under a topic's earlier settings.
     EarlierExpiry,
-    /// Backups and mirrors hold the hashes of redriven failures.
-    RedrivenFailures,
     /// Everything that release 0.6.0 adds, between brokers and on disk.
     Release0_6,
 }
@@ -184,7 +178,6 @@ impl Feature {
             | Self::EndUserTokens
             | Self::FollowerFetching
             | Self::ForgottenAborts
-            | Self::Mirroring
             | Self::ScramUsers
             | Self::Notices
             | Self::Selectors
@@ -195,11 +188,9 @@ impl Feature {
             | Self::ExtendedJobControl
             | Self::ExtendedQuotas => 9,
             Self::EncryptedIssuers
-            | Self::InheritedPositions
             | Self::DeliveryTimeouts
             | Self::LargeQueues
             | Self::NegativeOffsets
-            | Self::SelectorRemoval
             | Self::TopicAges
             | Self::LongTokens
             | Self::Histories
@@ -215,7 +206,7 @@ impl Feature {
             | Self::SqsQueues
             | Self::SkippedKeys
             | Self::EarlierExpiry
-            | Self::RedrivenFailures
+            | Self::Snapshots
             | Self::ReservedSelectors => 10,
             Self::Release0_6 => 11,
         }

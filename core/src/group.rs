@@ -204,7 +204,7 @@ pub enum GroupRequest {
     /// while a transaction has pending offsets in one of the topics.
     Settle { topics: Vec<TopicId> },
     /// Advances a group or standalone consumer to the progress that a backup recorded for it.
-    /// Requires `Feature::Backups`.
+    /// Requires `Feature::Snapshots`.
     Import {
         topic: TopicId,
         /// The group or standalone consumer, and its progress as saved in the backup.

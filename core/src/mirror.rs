@@ -121,7 +121,7 @@ pub struct Following {
     pub may_lack_tombstones: bool,
 }
 
-/// The part of a topic's metadata that concerns mirroring. It is the default below feature level 9.
+/// The part of a topic's metadata that concerns mirroring.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mirroring {
     pub mode: Mode,
@@ -133,7 +133,7 @@ pub struct Mirroring {
     /// frozen, so it is no predecessor, and may get records that this topic lacks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copied_ends: Vec<Offset>,
-    /// Set by a promotion. Requires `Feature::InheritedPositions`.
+    /// Set by a promotion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inherited: Option<Box<Inherited>>,
     /// When a frozen topic was frozen, in milliseconds since 1970.

@@ -366,7 +366,7 @@ fn required_feature(service: &Service, change: &Change) -> Option<Feature> {
         }
         Change::Topic { name, change, .. } => (name, &**change),
         Change::SetTenant(_, tenant) => return Some(control::tenant_feature(tenant)),
-        Change::Mirror { .. } => return Some(Feature::Mirroring),
+        Change::Mirror { .. } => return Some(Feature::Snapshots),
         Change::NoteRedrives(_) => return Some(Feature::Release0_6),
         Change::RecordBackup(_) => return Some(Feature::Backups),
         Change::DeleteTenant(_) => return None,

@@ -21,6 +21,7 @@ use pubsub_core::partition::ReplicaView;
 use pubsub_core::peer::Change;
 use pubsub_core::record::Batch;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// How long an import waits for the in-sync replicas.
 const COMMIT_WAIT: Duration = Duration::from_secs(20);
@@ -51,6 +52,22 @@ async fn allow_export(service: &Service) -> ServiceResult<()> {
     Ok(())
 }
 
+/// Checks that the caller may export a partition now, and returns it.
+async fn admit_export(
+    service: &Service,
+    cx: &Context,
+    name: &str,
+    partition: Option<u32>,
+) -> ServiceResult<TopicPartition> {
+    cx.may_consume(name, None)?;
+    allow_export(service).await?;
+    let topic = service.user_topic(cx, name).await?;
+    let at = topic.partition_or_only(partition, "query")?;
+    let quotas = &service.quotas;
+    quotas.admit_read(cx, &[topic], Instant::now()).await?;
+    Ok(at)
+}
+
 /// Checks that the cluster has reached the feature level that a backup needs, and asks the cluster
 /// to raise its level if necessary. The caller must be allowed to import into the topic `name`,
 /// which need not exist.
@@ -63,14 +80,11 @@ pub(crate) async fn require_feature_level(
     cx.may_import(name)?;
     service.image().await?;
 
-    let feature = [
-        Feature::Backups,
-        Feature::ExtendedJobControl,
-        Feature::LargeQueues,
-    ]
-    .into_iter()
-    .find(|feature| feature.level() >= level)
-    .unwrap_or(Feature::Release0_6);
+    let feature = if level > Feature::Snapshots.level() {
+        Feature::Release0_6
+    } else {
+        Feature::Snapshots
+    };
     service
         .require_level(feature, "the contents of this backup")
         .await
@@ -81,7 +95,7 @@ async fn import_topic(service: &Service, name: &str, cx: &Context) -> ServiceRes
     cx.may_import(name)?;
     service.image().await?;
     service
-        .require_level(Feature::Backups, "restoring backups")
+        .require_level(Feature::Snapshots, "restoring backups")
         .await?;
     service.user_topic(cx, name).await
 }

@@ -147,7 +147,7 @@ async fn admit(service: &Service, items: usize) -> ServiceResult<()> {
         )));
     }
     service.image().await?;
-    service.require_level(Feature::Mirroring, "mirroring").await
+    service.require_level(Feature::Snapshots, "mirroring").await
 }
 
 /// Returns this broker's replica, if it leads in the epoch that `image` has for the partition. It has

@@ -37,9 +37,9 @@ pub(super) fn checksum(bytes: &[u8]) -> String {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     pub(crate) version: u32,
-    /// The feature level of the cluster. Versions before 8 do not have it.
+    /// The feature level of the cluster, which a restore needs too. Versions before 8 do not have it.
     #[serde(default)]
-    pub(super) feature_level: Option<u16>,
+    pub(crate) feature_level: Option<u16>,
     pub(super) cluster_id: Option<ClusterId>,
     pub(crate) started: String,
     pub(crate) finished: Option<String>,
@@ -61,9 +61,6 @@ pub(crate) struct Manifest {
     /// its topic's `logs`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) unavailable: BTreeSet<String>,
-    /// Whether the version is 4 or 5 only because the backup is incomplete.
-    #[serde(default, skip_serializing)]
-    basic_content: bool,
 }
 
 /// A file with one JSON value on each line.
@@ -321,17 +318,7 @@ impl Manifest {
             selected: Vec::new(),
             omitted: Vec::new(),
             unavailable: BTreeSet::new(),
-            basic_content: false,
         }
-    }
-
-    /// Returns the feature level that a cluster needs to store the content.
-    pub(crate) fn required_level(&self) -> u16 {
-        self.feature_level.unwrap_or(match self.version {
-            4 | 5 if !self.basic_content => 9,
-            6 | 7 => 10,
-            _ => 8,
-        })
     }
 
     /// Returns whether the backup is meant to have every topic, and may read them.

@@ -117,8 +117,6 @@ pub(super) struct Plan {
     pub(super) writable_in_both: Vec<TopicName>,
     /// The source's topics that are not selected.
     pub(super) left_out: Vec<TopicName>,
-    /// Whether the target can store the hashes of redriven failures.
-    pub(super) copies_failures: bool,
     /// Whether the target can apply the parts of a queue together, and take idempotency keys.
     pub(super) has_level_11: bool,
     /// Whether a topic was to be reserved, so that the next plan can check it.
@@ -131,7 +129,6 @@ impl Plan {
             && self.stopped.keys().eq(other.stopped.keys())
             && self.permanent_reasons().eq(other.permanent_reasons())
             && self.writable_in_both == other.writable_in_both
-            && self.copies_failures == other.copies_failures
             && self.has_level_11 == other.has_level_11
     }
 
@@ -229,7 +226,6 @@ impl Planner {
         }
 
         let mut plan = Plan {
-            copies_failures: targets.feature_level >= Feature::RedrivenFailures.level(),
             has_level_11,
             ..Plan::default()
         };
@@ -591,7 +587,7 @@ fn update(
     let own = &own?.settings;
     let is_current = own.partitions == topic.settings.partitions
         && own.config == mirrored_config(&topic.settings.config, &own.config)
-        && own.tombstones_expired_ms >= topic.settings.expired_ms_at(feature_level)
+        && own.tombstones_expired_ms >= topic.settings.tombstones_expired_ms
         && [None, own.key_space].contains(&topic.settings.key_space_at(feature_level));
 
     (!is_current).then(|| Action::Update {

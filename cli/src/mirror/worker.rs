@@ -289,14 +289,8 @@ impl<'a> Worker<'a> {
     }
 
     async fn read_state(&mut self, session: &mut PlanRun<'_>) -> Result<GroupState, Failure> {
-        let mut groups = self.source.groups().await?;
+        let groups = self.source.groups().await?;
         self.planner.selection.add_dead_letter_topics(&groups);
-        // A target below their feature level would refuse the whole snapshot.
-        if !session.plan.copies_failures {
-            groups
-                .progress
-                .retain(|it| !it.head.has_redriven_failures());
-        }
 
         let mut delayed = std::mem::take(&mut session.delayed);
         // After a rollback, the cursors belong to another log.

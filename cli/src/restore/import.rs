@@ -81,15 +81,17 @@ impl Import<'_> {
         }
     }
 
+    async fn page(&self, from: Offset) -> Result<ExportPage, CallError> {
+        let partition = self.log.partition;
+        self.backup.export(self.topic, partition, from).await
+    }
+
     /// Waits until the records that have been restored to the partition so far are committed.
     /// Returns the partition's offsets, with the log end lowered to the high watermark.
     async fn committed(&self) -> Result<ExportPage, Failure> {
         let mut first_end = None;
         for _ in 0..COMMIT_WAITS_MAX {
-            let mut state = self
-                .backup
-                .export(self.topic, self.log.partition, Offset::MAX)
-                .await?;
+            let mut state = self.page(Offset::MAX).await?;
             // Wait only until the records from the backup are committed, not the whole log. If an
             // earlier restore has completed, producers may already be writing to the partition.
             // Their records or a transaction marker could keep the log end ahead of the high
@@ -126,10 +128,7 @@ impl Import<'_> {
         let wanted = from..end;
         let mut found = Vec::new();
         while from < end && found.len() < 2 {
-            let page = self
-                .backup
-                .export(self.topic, self.log.partition, from)
-                .await?;
+            let page = self.page(from).await?;
             for batch in page.batches.iter().take(2) {
                 found.extend(contents(batch, &wanted)?);
             }
@@ -187,10 +186,7 @@ impl Import<'_> {
         let mut count = 0;
         let mut from = self.log.start;
         while from < self.log.end {
-            let page = self
-                .backup
-                .export(self.topic, self.log.partition, from)
-                .await?;
+            let page = self.page(from).await?;
             for batch in &page.batches {
                 count += contents(batch, &(from..self.log.end))?.len() as u64;
             }

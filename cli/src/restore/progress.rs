@@ -3,15 +3,14 @@
 use crate::backup::{Failures, Origin, SavedGroup, SavedTopic};
 use crate::exit::Failure;
 use crate::signals::say;
-use crate::snapshot::Entry;
+use crate::snapshot::{self, Entry};
 use futures::StreamExt;
 use pubsub_client::Client;
-use pubsub_client::admin::Admin;
 use pubsub_client::backup::Backup;
 use pubsub_client::transport::CallError;
 use pubsub_core::backup::Progress;
+use pubsub_core::feature::Feature;
 use pubsub_core::ids::{Offset, Reader};
-use pubsub_core::wire::client::CommitRequest;
 use pubsub_core::wire::error::ProblemCode;
 use std::collections::BTreeMap;
 use tokio::sync::Mutex;
@@ -21,8 +20,11 @@ const PROGRESS_AT_ONCE: usize = 32;
 /// How often a transfer starts, if its coordinator keeps changing.
 const ATTEMPTS_MAX: u32 = 3;
 
-pub(super) struct ProgressImport {
+pub(super) struct ProgressImport<'a> {
     backup: Backup,
+    origin: Origin<'a>,
+    /// Whether the topic gets another name than it has in the backup.
+    is_copy: bool,
     /// Whether the cluster can collect the parts of a queue before it applies them.
     stages: bool,
     /// A coordinator collects one transfer of a group at a time.
@@ -32,24 +34,30 @@ pub(super) struct ProgressImport {
 /// An entry, and the end of its partition's saved records.
 type Bounded = (Entry, Offset);
 
-impl ProgressImport {
-    pub(super) fn new(client: &Client, stages: bool) -> Self {
-        Self {
+impl<'a> ProgressImport<'a> {
+    pub(super) async fn new(
+        client: &Client,
+        origin: Origin<'a>,
+        is_copy: bool,
+    ) -> Result<Self, CallError> {
+        let level = snapshot::topics(client, false).await?.feature_level;
+        Ok(Self {
             backup: Backup::new(client),
-            stages,
+            origin,
+            is_copy,
+            stages: level >= Feature::Release0_6.level(),
             turn: Mutex::default(),
-        }
+        })
     }
 
-    /// Imports the progress in a topic. `is_copy` is whether it has another name than in the backup.
+    /// Imports the progress in a topic, and the offsets of `stand_ins`.
     pub(super) async fn run(
         &self,
-        origin: Origin<'_>,
         topic: &SavedTopic,
-        is_copy: bool,
+        stand_ins: &[&SavedGroup],
         failures: &mut Failures,
     ) -> Result<(), Failure> {
-        let by_reader = read(origin, topic, is_copy).await?;
+        let by_reader = self.read(topic, stand_ins).await?;
         let units = by_reader.values().flat_map(|entries| {
             let is_one = self.stages && entries.iter().any(|(it, _)| it.needs_others());
             entries.chunks(if is_one { entries.len() } else { 1 })
@@ -100,39 +108,54 @@ impl ProgressImport {
         }
         Ok(())
     }
-}
 
-/// Reads the entries of a topic's saved partitions.
-async fn read(
-    origin: Origin<'_>,
-    topic: &SavedTopic,
-    is_copy: bool,
-) -> Result<BTreeMap<Reader, Vec<Bounded>>, Failure> {
-    let mut by_reader = BTreeMap::<_, Vec<_>>::new();
-    let Some(file) = &topic.progress else {
-        return Ok(by_reader);
-    };
-    let ends = BTreeMap::from_iter(topic.logs.iter().map(|log| (log.partition, log.end)));
+    /// Reads the entries of a topic's saved partitions.
+    async fn read(
+        &self,
+        topic: &SavedTopic,
+        stand_ins: &[&SavedGroup],
+    ) -> Result<BTreeMap<Reader, Vec<Bounded>>, Failure> {
+        let ends = BTreeMap::from_iter(topic.logs.iter().map(|log| (log.partition, log.end)));
+        let mut by_reader = BTreeMap::<_, Vec<_>>::new();
+        let mut add = |progress: Progress| {
+            if let Some(end) = ends.get(&progress.partition) {
+                let entries = by_reader.entry(progress.reader()).or_default();
+                entries.push((progress.into(), *end));
+            }
+        };
 
-    let mut has_foreign_jobs = false;
-    let mut lines = origin.lines(file)?;
-    while let Some(progress) = lines.line::<Progress>().await? {
-        // Redriven jobs belong to the queue of another topic, which a copy must not change.
-        if is_copy && progress.has_redriven_jobs() {
-            has_foreign_jobs = true;
-        } else if let Some(end) = ends.get(&progress.partition) {
-            let entries = by_reader.entry(progress.reader()).or_default();
-            entries.push((progress.into(), *end));
+        // An import never moves a group back, so a stand-in does not harm an entry of the file.
+        for group in stand_ins {
+            for saved in group.positions.iter().filter(|it| it.topic == topic.name) {
+                let mut progress = Progress::default();
+                progress.group_id = Some(group.group.clone());
+                progress.partition = saved.partition;
+                progress.committed = saved.committed;
+                add(progress);
+            }
         }
+
+        let mut has_foreign_jobs = false;
+        if let Some(file) = &topic.progress {
+            let mut lines = self.origin.lines(file)?;
+            while let Some(progress) = lines.line::<Progress>().await? {
+                // Redriven jobs belong to the queue of another topic, which a copy must not change.
+                if self.is_copy && progress.has_redriven_jobs() {
+                    has_foreign_jobs = true;
+                } else {
+                    add(progress);
+                }
+            }
+        }
+        if has_foreign_jobs {
+            say(&format!(
+                "[WARN] {} has dead letters that were redriven and are unfinished. Under another name, \
+                 no queue delivers them: read them from the topic",
+                topic.name
+            ));
+        }
+        Ok(by_reader)
     }
-    if has_foreign_jobs {
-        say(&format!(
-            "[WARN] {} has dead letters that were redriven and are unfinished. Under another name, \
-             no queue delivers them: read them from the topic",
-            topic.name
-        ));
-    }
-    Ok(by_reader)
 }
 
 /// Converts an error from importing consumer offsets into the failure to report. If the error is a
@@ -152,10 +175,7 @@ pub(super) fn add_group_failure(
     group: &str,
     error: CallError,
 ) {
-    let is_active = matches!(
-        error.problem_code(),
-        Some(ProblemCode::MemberFenced | ProblemCode::GroupNotEmpty)
-    );
+    let is_active = error.problem_code() == Some(ProblemCode::GroupNotEmpty);
     let failure = skipped(error);
     let failure = if is_active {
         failure.hint(format!("stop the consumers of group {group}"))
@@ -163,50 +183,4 @@ pub(super) fn add_group_failure(
         failure
     };
     failures.add_of_group(topic, group, failure);
-}
-
-/// Commits a group's offsets from the manifest, unless the group is already further ahead.
-pub(super) async fn commit_offsets(
-    admin: &Admin,
-    topic: &SavedTopic,
-    saved: &SavedGroup,
-) -> Result<(), CallError> {
-    let before = match admin.group_status(saved.group.as_str()).await {
-        Ok(found) => found.partitions,
-        Err(error) if error.problem_code() == Some(ProblemCode::GroupNotFound) => Vec::new(),
-        Err(error) => return Err(error),
-    };
-    for position in saved
-        .positions
-        .iter()
-        .filter(|position| position.topic == topic.name)
-    {
-        let Some(log) = topic
-            .logs
-            .iter()
-            .find(|log| log.partition == position.partition)
-        else {
-            continue;
-        };
-        let last = i64::try_from(log.end).unwrap_or(i64::MAX) - 1;
-        let offset = position.committed.min(last);
-        let same = before
-            .iter()
-            .find(|at| at.topic == topic.name && at.partition == log.partition);
-        if same.is_some_and(|at| at.committed >= offset) {
-            continue;
-        }
-        let commit = CommitRequest {
-            topic: topic.name.clone(),
-            partition: Some(log.partition),
-            offset: Some(offset),
-            next_offset: None,
-            group_id: Some(saved.group.clone()),
-            consumer_id: None,
-            member_epoch: None,
-            instance: None,
-        };
-        admin.set_position(&commit).await?;
-    }
-    Ok(())
 }

@@ -58,7 +58,7 @@ pub(super) async fn create_grants(
     admin: &Admin,
     origin: Origin<'_>,
     file: &SavedFile,
-) -> Result<usize, Failure> {
+) -> Result<u64, Failure> {
     let existing = admin
         .grant_specs()
         .await
@@ -101,7 +101,7 @@ pub(super) async fn create_tenants(
     file: &SavedFile,
     unfinished: &[&str],
     failures: &mut Failures,
-) -> Result<usize, Failure> {
+) -> Result<u64, Failure> {
     let existing: BTreeMap<_, _> = admin
         .tenants()
         .await?

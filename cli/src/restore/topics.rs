@@ -27,27 +27,21 @@ pub(super) struct Found {
 }
 
 impl Found {
-    async fn of(
-        client: &Client,
-        saved: &SavedTopic,
-        found: &TopicDescription,
-    ) -> Result<Self, Failure> {
-        let backup = Backup::new(client);
+    fn of(saved: &SavedTopic, found: &TopicDescription, ends: &[Offset]) -> Self {
         let mut is_original = found.id == saved.id;
         let mut newer = 0;
         for log in &saved.logs {
-            let state = backup.export(&saved.name, log.partition, Offset::MAX);
-            let end = state.await?.log_end;
+            let end = ends.get(log.partition as usize).copied().unwrap_or(0);
             // A log is shorter if its volumes were rolled back.
             is_original &= end >= log.end;
             newer += end.saturating_sub(log.end);
         }
-        Ok(Self {
+        Self {
             is_owned: found.config.owner.is_some(),
             is_original,
             // The delayed records of an interrupted restore may have been delivered.
             is_in_use: is_original || newer > saved.delayed_records.unwrap_or(0),
-        })
+        }
     }
 }
 
@@ -62,12 +56,18 @@ pub(super) async fn create(
     let admin = client.admin();
     match admin.topic(&topic.name).await {
         Ok(found) => {
-            complete(client, topic, &found, holds_dead_letters).await?;
-            if rf.is_none() {
-                replicate_as_saved(client, topic, &found.config).await?;
+            let ends = log_ends(client, &found).await?;
+            // A topic with records is either in use, or an earlier run has completed it.
+            let is_empty = ends.iter().all(|end| *end == 0);
+            let change = completion(topic, &found, is_empty, holds_dead_letters)?;
+            if is_empty {
+                patch(&admin, &topic.name, &change).await?;
+            }
+            if is_empty && rf.is_none() {
+                replicate_as_saved(&admin, topic, &found.config).await?;
             }
             declare_growth(&admin, topic).await?;
-            return Found::of(client, topic, &found).await;
+            return Ok(Found::of(topic, &found, &ends));
         }
         Err(error) if error.problem_code() == Some(ProblemCode::TopicNotFound) => {}
         Err(error) => return Err(error.into()),
@@ -79,29 +79,19 @@ pub(super) async fn create(
         .with_partitions(Some(topic.partitions))
         .with_replication_factor(Some(rf.unwrap_or(topic.config.replication_factor)))
         .with_min_isr(min_isr);
-    match admin.ensure_topic(&request, &Guard::default()).await {
-        Ok(_) => {
-            // The defaults depend on the cluster's release, and older brokers reject these settings.
-            let change = layout(topic, &admin.topic(&topic.name).await?.config);
-            if change != TopicPatch::default() {
-                admin
-                    .patch_topic(&topic.name, &change, &Guard::default())
-                    .await?;
-            }
-            declare_growth(&admin, topic)
-                .await
-                .map(|()| Found::default())
+    let created = admin.ensure_topic(&request, &Guard::default()).await;
+    created.map_err(|error| match error.problem_code() {
+        Some(ProblemCode::TooFewBrokers) => {
+            Failure::from(error).hint("use --rf for fewer replicas")
         }
-        Err(error) => {
-            let few = error.problem_code() == Some(ProblemCode::TooFewBrokers);
-            let failure = Failure::from(error);
-            Err(if few {
-                failure.hint("use --rf for fewer replicas")
-            } else {
-                failure
-            })
-        }
-    }
+        _ => error.into(),
+    })?;
+
+    // The defaults depend on the cluster's feature level.
+    let change = layout(topic, &admin.topic(&topic.name).await?.config);
+    patch(&admin, &topic.name, &change).await?;
+    declare_growth(&admin, topic).await?;
+    Ok(Found::default())
 }
 
 async fn declare_growth(admin: &Admin, saved: &SavedTopic) -> Result<(), Failure> {
@@ -114,65 +104,46 @@ async fn declare_growth(admin: &Admin, saved: &SavedTopic) -> Result<(), Failure
     patch_or_warn(admin, &saved.name, &change, otherwise).await
 }
 
-/// Gives an existing, empty topic what its creator may have left out. This must precede the records,
+/// Returns what the creator of an existing topic may have left out. That must precede the records,
 /// because compaction may already be on, and would not wait for `min.compaction.lag.ms`.
-async fn complete(
-    client: &Client,
+fn completion(
     saved: &SavedTopic,
     found: &TopicDescription,
+    is_empty: bool,
     holds_dead_letters: bool,
-) -> Result<(), Failure> {
+) -> Result<TopicPatch, Failure> {
     let has = u32::try_from(found.partitions.len()).unwrap_or(u32::MAX);
     let wants = saved.partitions;
-    let mismatch = || {
-        let text = format!(
-            "the topic already exists with {has} partition(s), but in the backup it has {wants}"
-        );
-        Failure::local(text).hint(match found.config.owner {
-            Some(_) => {
-                "if it is empty, recreate it with the backup's partitions in its Topic resource"
-            }
-            None => "restore into a cluster that does not have the backup's topics",
-        })
-    };
 
     // The owner's declaration lacks the partitions that were added outside it. A dead-letter topic
     // gets as many as its source has at the time, and no key depends on their number.
-    let grows = has < wants && (found.config.owner.is_some() || holds_dead_letters);
-    if (has < wants && !grows) || (has > wants && !holds_dead_letters) {
-        return Err(mismatch());
-    }
-    // If the saved topic has this setting, it returns once the queues have their redriven jobs.
-    let follows_sources = found.config.follow_source_retention() && found.id != saved.id;
-    let change = undeclared(saved, &found.config)
-        .with_partitions(grows.then_some(wants))
-        .with_follow_source_retention(follows_sources.then_some(false));
-    if change == TopicPatch::default() {
-        return Ok(());
+    let grows = has < wants && is_empty && (found.config.owner.is_some() || holds_dead_letters);
+    if has == wants || grows || (has > wants && holds_dead_letters) {
+        // If the saved topic has this setting, it returns once the queues have their redriven jobs.
+        let follows_sources = found.config.follow_source_retention() && found.id != saved.id;
+        return Ok(undeclared(saved, &found.config)
+            .with_partitions(grows.then_some(wants))
+            .with_follow_source_retention(follows_sources.then_some(false)));
     }
 
-    // A topic with records is either in use, or an earlier run has completed it.
-    if is_unused(client, &saved.name, has).await? {
-        let admin = client.admin();
-        admin
-            .patch_topic(&saved.name, &change, &Guard::default())
-            .await?;
-    } else if grows {
-        return Err(mismatch());
-    }
-    Ok(())
+    let text = format!(
+        "the topic already exists with {has} partition(s), but in the backup it has {wants}"
+    );
+    Err(Failure::local(text).hint(match found.config.owner {
+        Some(_) => "if it is empty, recreate it with the backup's partitions in its Topic resource",
+        None => "restore into a cluster that does not have the backup's topics",
+    }))
 }
 
 /// Gives an empty topic its saved replication factor, if its `Topic` resource declares none.
 async fn replicate_as_saved(
-    client: &Client,
+    admin: &Admin,
     saved: &SavedTopic,
     found: &TopicConfig,
 ) -> Result<(), Failure> {
     let is_undeclared = |owner: &Value| owner["keepsReplicationFactor"] == true;
     if !found.owner.as_ref().is_some_and(is_undeclared)
         || found.replication_factor == saved.config.replication_factor
-        || !is_unused(client, &saved.name, saved.partitions).await?
     {
         return Ok(());
     }
@@ -182,7 +153,14 @@ async fn replicate_as_saved(
         .with_min_isr(Some(saved.config.min_isr));
     // The new release may have fewer brokers.
     let otherwise = format!("keeps its {} replica(s)", found.replication_factor);
-    patch_or_warn(&client.admin(), &saved.name, &change, &otherwise).await
+    patch_or_warn(admin, &saved.name, &change, &otherwise).await
+}
+
+async fn patch(admin: &Admin, topic: &str, change: &TopicPatch) -> Result<(), CallError> {
+    if *change != TopicPatch::default() {
+        admin.patch_topic(topic, change, &Guard::default()).await?;
+    }
+    Ok(())
 }
 
 /// Makes a change whose refusal must not keep the records out.
@@ -192,12 +170,11 @@ async fn patch_or_warn(
     change: &TopicPatch,
     otherwise: &str,
 ) -> Result<(), Failure> {
-    match admin.patch_topic(topic, change, &Guard::default()).await {
-        Ok(_) => {}
+    match patch(admin, topic, change).await {
         Err(error @ CallError::Refused { .. }) => {
             say(&format!("[WARN] topic {topic} {otherwise}: {error}"));
         }
-        Err(error) => return Err(error.into()),
+        patched => patched?,
     }
     Ok(())
 }
@@ -229,15 +206,14 @@ fn layout(topic: &SavedTopic, found: &TopicConfig) -> TopicPatch {
         .with_value_format(has_other_format.then(|| saved.value_format()))
 }
 
-/// Returns whether each partition ends at offset 0.
-async fn is_unused(client: &Client, topic: &str, partitions: u32) -> Result<bool, Failure> {
+async fn log_ends(client: &Client, topic: &TopicDescription) -> Result<Vec<Offset>, CallError> {
     let backup = Backup::new(client);
-    for partition in 0..partitions {
-        if backup.export(topic, partition, Offset::MAX).await?.log_end > 0 {
-            return Ok(false);
-        }
+    let mut ends = Vec::new();
+    for partition in &topic.partitions {
+        let page = backup.export(&topic.name, partition.id, Offset::MAX);
+        ends.push(page.await?.log_end);
     }
-    Ok(true)
+    Ok(ends)
 }
 
 /// Applies the topic's saved settings, such as retention limits. `create` leaves them out so that
@@ -255,61 +231,33 @@ pub(super) async fn bound(
     // `create` has seen to the settings that a backup leaves unstated.
     change.partitioner.take_if(|it| it.is_default());
     change.value_format.take_if(|it| it.is_default());
-    // Older brokers reject this setting, and newer ones get it from `restore_retention_rule`.
+    // Older brokers reject this setting, and newer ones get it from `complete_retention`.
     change.keep_finished.take_if(|keeps| !*keeps);
-    if change != TopicPatch::default() {
-        admin
-            .patch_topic(&topic.name, &change, &Guard::default())
-            .await?;
-    }
-    restore_retention_rule(admin, topic).await
+    patch(admin, &topic.name, &change).await?;
+    complete_retention(admin, topic).await
 }
 
-/// Replaces the defaults that a new topic has for `keep_finished` and `follow_source_retention` by
-/// the saved settings.
-async fn restore_retention_rule(admin: &Admin, topic: &SavedTopic) -> Result<(), Failure> {
-    let saved = &topic.config;
-    if saved.retention_groups().is_empty() && !saved.follow_source_retention() {
+/// Gives a topic the saved retention rule, where its defaults or its owner have left that open.
+///
+/// A topic that waits for groups also waits for its saved ones, because a declared name may have
+/// meant a group from before the tenant's prefix. The operator removes the others again.
+pub(super) async fn complete_retention(admin: &Admin, topic: &SavedTopic) -> Result<(), Failure> {
+    let (saved, groups) = (&topic.config, topic.config.retention_groups());
+    if groups.is_empty() && !saved.follow_source_retention() {
         return Ok(());
     }
     let found = admin.topic(&topic.name).await?.config;
+    let declared = found.retention_groups();
 
-    // Other groups than the saved ones may have finished records that the backup still needs.
-    let has_saved_groups = saved
-        .retention_groups()
-        .is_subset(&found.retention_groups());
-    let has_groups = has_saved_groups && !saved.retention_groups().is_empty();
-    let differs = has_groups && found.keep_finished() != saved.keep_finished();
-    let follows = saved.follow_source_retention() && !found.follow_source_retention();
-    let change = TopicPatch::default()
-        .with_keep_finished(differs.then(|| saved.keep_finished()))
-        .with_follow_source_retention(follows.then_some(true));
-    if change == TopicPatch::default() {
-        return Ok(());
+    let mut change = TopicPatch::default();
+    if !groups.is_empty() && !declared.is_empty() {
+        change.retention_groups = Some(&declared | &groups).filter(|all| *all != declared);
+        change.keep_finished =
+            Some(saved.keep_finished()).filter(|it| *it != found.keep_finished());
     }
-    let otherwise = "does not have the backup's retention rule";
+    if saved.follow_source_retention() && !found.follow_source_retention() {
+        change.follow_source_retention = Some(true);
+    }
+    let otherwise = "does not have all retention groups and rules of the backup";
     patch_or_warn(admin, &topic.name, &change, otherwise).await
-}
-
-/// Gives an owned topic the saved retention settings that its owner may have left open.
-pub(super) async fn complete_retention(admin: &Admin, saved: &SavedTopic) -> Result<(), Failure> {
-    add_retention_groups(admin, saved).await?;
-    restore_retention_rule(admin, saved).await
-}
-
-/// Makes an owned topic that waits for groups also wait for its saved ones. A declared name may have
-/// meant a group from before the tenant's prefix. The operator removes the others again.
-async fn add_retention_groups(admin: &Admin, saved: &SavedTopic) -> Result<(), Failure> {
-    let before = saved.config.retention_groups();
-    if before.is_empty() {
-        return Ok(());
-    }
-    let declared = admin.topic(&saved.name).await?.config.retention_groups();
-    if declared.is_empty() || before.is_subset(&declared) {
-        return Ok(());
-    }
-
-    let change = TopicPatch::default().with_retention_groups(Some(&declared | &before));
-    let otherwise = "does not wait for all retention groups of the backup";
-    patch_or_warn(admin, &saved.name, &change, otherwise).await
 }

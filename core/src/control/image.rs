@@ -131,7 +131,7 @@ pub enum Op {
     NoteRedrives { id: TopicId },
     /// Sets a topic's `key_space`. Needs [`Feature::Release0_6`].
     SetKeySpace { id: TopicId, space: TopicId },
-    /// Replaces a topic's mode and generation. Needs [`Feature::Mirroring`].
+    /// Replaces a topic's mode and generation. Needs [`Feature::Snapshots`].
     SetMirroring { id: TopicId, mirroring: Mirroring },
     /// Appends partitions to a topic.
     AddPartitions {

@@ -39,7 +39,7 @@ pub(super) fn change(
     now_ms: i64,
     inherited: Option<&Inherited>,
 ) -> Result<Change, Refusal> {
-    if !image.has(Feature::Mirroring) {
+    if !image.has(Feature::Snapshots) {
         let detail =
             "mirroring is not available until about ten minutes after all brokers are upgraded";
         return Err(Refusal::NotYet {
@@ -100,7 +100,7 @@ pub(super) fn change(
         } => {
             let mut promoted = promote(entry, *generation, *source_generation, copied_ends)?;
             // The ends of a repeated promotion may include records that the source never had.
-            if entry.mirroring.mode == Mode::Mirror && image.has(Feature::InheritedPositions) {
+            if entry.mirroring.mode == Mode::Mirror {
                 promoted.inherited = inherited.cloned().map(Box::new);
             }
             promoted
@@ -215,7 +215,7 @@ fn create(
             let entry = Arc::make_mut(entry);
             entry.config = checked_config(image, &follow.settings, &entry.config)?;
             entry.grown = follow.settings.grown;
-            entry.tombstones_expired_ms = follow.settings.expired_ms_at(image.feature_level);
+            entry.tombstones_expired_ms = follow.settings.tombstones_expired_ms;
             entry.key_space = follow.settings.key_space_at(image.feature_level);
             entry.mirroring = new_mirror(follow, None, now_ms);
         }
@@ -312,7 +312,7 @@ fn update(
         ops.push(Op::SetTopicConfig { id: topic, config });
     }
 
-    let expired_ms = settings.expired_ms_at(image.feature_level);
+    let expired_ms = settings.tombstones_expired_ms;
     if let Some(ms) = expired_ms.filter(|_| expired_ms > entry.tombstones_expired_ms) {
         ops.push(Op::SetTombstonesExpired { id: topic, ms });
     }

@@ -49,12 +49,6 @@ impl TopicSettings {
         let can_store = feature_level >= Feature::Release0_6.level();
         self.key_space.filter(|_| can_store)
     }
-
-    /// Returns `tombstones_expired_ms`, if a cluster with this feature level can store it.
-    pub fn expired_ms_at(&self, feature_level: u16) -> Option<i64> {
-        let can_store = feature_level >= Feature::EarlierExpiry.level();
-        self.tombstones_expired_ms.filter(|_| can_store)
-    }
 }
 
 /// The response of `GET /admin/mirrors`.
@@ -63,8 +57,6 @@ pub struct Listing {
     pub cluster_id: ClusterId,
     /// The version of the metadata.
     pub at: At,
-    /// Zero from brokers before 0.5.0.
-    #[serde(default)]
     pub feature_level: u16,
     /// Whether the broker encrypts what it stores. Brokers before 0.6.0 do not say.
     #[serde(default)]
@@ -138,7 +130,7 @@ pub struct Follow {
     pub source: Origin,
     /// The source's own predecessor.
     pub predecessor: Option<Predecessor>,
-    /// The source's [`Status::may_differ`]. Version 0.4.0 ignores it.
+    /// The source's [`Status::may_differ`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub predecessor_may_differ: bool,
     /// The topic's current generation, or `None` if the topic must not exist. With 0, the topic
@@ -244,11 +236,11 @@ pub struct Exported {
     /// Whether the topic is frozen and `end` can no longer change.
     pub is_final: bool,
     /// Identifies the leader's process and epoch. Unlike an epoch, it never repeats after a
-    /// rollback, so pages with the same term are of the same log. Version 0.4.0 omits it.
+    /// rollback, so pages with the same term are of the same log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub term: Option<u64>,
     /// When the first stored batch that was read began, even if it has no visible records, in
-    /// milliseconds since 1970. Version 0.4.0 omits it.
+    /// milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub began_ms: Option<i64>,
 }

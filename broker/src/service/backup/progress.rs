@@ -7,7 +7,6 @@ use super::{
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, unavailable, unreadable};
-use crate::service::groups::patterns::allow_selectors;
 use crate::service::queue::redrive::{holds, too_many_ranges};
 use crate::service::read::offsets::end_of;
 use crate::service::router::Operation;
@@ -133,10 +132,6 @@ async fn replayed(service: &Service, partition: TopicPartition) -> ServiceResult
         image.topics.get(&id).map(|topic| topic.name.to_string())
     });
 
-    // A restore of the backup would otherwise need a higher feature level than this cluster has.
-    if !image.has(Feature::RedrivenFailures) {
-        all.retain(|entry| !entry.has_redriven_failures());
-    }
     if image.has(Feature::Release0_6) {
         small_parts::split(&mut all);
     }
@@ -163,19 +158,6 @@ pub(crate) async fn import(
         cx.may_use_group(group.as_str())?;
     }
     progress.check().map_err(|error| invalid(&error))?;
-    if progress
-        .redriven
-        .as_ref()
-        .is_some_and(|it| !it.discarded.is_empty())
-    {
-        service
-            .require_level(Feature::Discard, "discarded dead letters")
-            .await?;
-    }
-    if !progress.selectors.is_empty() {
-        allow_selectors(service).await?;
-    }
-    allow_part(service, &progress).await?;
     let partition = topic.partition(progress.partition)?;
     let fits = |end: u64| progress.clone().before(end) == progress;
     let end = end_of(service, &topic, partition, fits).await?;
@@ -267,22 +249,6 @@ pub(in crate::service) async fn commit(
         ProblemCode::GroupBusy => too_many_ranges(),
         _ => error,
     })
-}
-
-/// Checks that every broker that can be the coordinator can parse the entry.
-pub(in crate::service) async fn allow_part(
-    service: &Service,
-    progress: &Progress,
-) -> ServiceResult<()> {
-    if progress.part == 0 {
-        return Ok(());
-    }
-    let (feature, description) = if progress.has_redriven_failures() {
-        (Feature::RedrivenFailures, "the hashes of redriven failures")
-    } else {
-        (Feature::LargeQueues, "the state of a large queue")
-    };
-    service.require_level(feature, description).await
 }
 
 impl Operation for ExportProgress {

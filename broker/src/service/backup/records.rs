@@ -1,7 +1,7 @@
 //! Export and import of a partition's batches, as they are stored.
 
 use super::{
-    COMMIT_WAIT, FORWARD_WAIT, allow_export, exports_keys, import_topic, invalid, is_trusted,
+    COMMIT_WAIT, FORWARD_WAIT, admit_export, exports_keys, import_topic, invalid, is_trusted,
     local_view, settled_view, without_keys,
 };
 use crate::service::Service;
@@ -23,7 +23,6 @@ use pubsub_core::peer::request::{ExportRecords, ImportRecords};
 use pubsub_core::quota::Rate;
 use pubsub_core::record::Batch;
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// Returns a page of stored batches from the leader, or from an in-sync follower if the leader's
 /// copy is corrupt. If no copy can be read, the error says where the next one may begin.
@@ -34,14 +33,7 @@ pub(crate) async fn export(
     partition: Option<u32>,
     (from, with_keys): (Offset, bool),
 ) -> ServiceResult<(ExportHead, Bytes, Lease)> {
-    cx.may_consume(name, None)?;
-    allow_export(service).await?;
-    let topic = service.user_topic(cx, name).await?;
-    let partition = topic.partition_or_only(partition, "query")?;
-    service
-        .quotas
-        .admit_read(cx, std::slice::from_ref(&topic), Instant::now())
-        .await?;
+    let partition = admit_export(service, cx, name, partition).await?;
     let (lease, bytes_max) = reserve_read(service, cx, &[partition], POLL_BYTES_MAX).await?;
 
     let request = ExportRecords(partition, from, bytes_max);

@@ -1,6 +1,6 @@
 //! Tells a backup which records belong to which transaction.
 
-use super::{FORWARD_WAIT, allow_export, settled_view};
+use super::{FORWARD_WAIT, admit_export, settled_view};
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, unreadable};
@@ -13,7 +13,6 @@ use pubsub_core::limits::LOAD_BYTES_MAX;
 use pubsub_core::peer::request::ExportTransactions;
 use pubsub_core::record::Batch;
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// Describes the transactional batches of a partition from an offset on.
 pub(crate) async fn export(
@@ -22,16 +21,9 @@ pub(crate) async fn export(
     (name, partition): (&str, Option<u32>),
     from: Offset,
 ) -> ServiceResult<TransactionPage> {
-    cx.may_consume(name, None)?;
-    allow_export(service).await?;
+    let at = admit_export(service, cx, name, partition).await?;
     service
         .require_level(Feature::Release0_6, "an export of transactions")
-        .await?;
-    let topic = service.user_topic(cx, name).await?;
-    let at = topic.partition_or_only(partition, "query")?;
-    service
-        .quotas
-        .admit_read(cx, std::slice::from_ref(&topic), Instant::now())
         .await?;
     service.ask_leader(at, ExportTransactions(at, from)).await
 }

@@ -5,17 +5,15 @@ use crate::service::Service;
 use crate::service::error::ServiceResult;
 use futures::future::join_all;
 use pubsub_core::control::image::Image;
-use pubsub_core::feature::Feature;
 use pubsub_core::ids::{BrokerId, Offset, TopicId, TopicName, TopicPartition};
 use pubsub_core::mirror::wire::{Action, ModeChange};
 use pubsub_core::mirror::{Inherited, Mode};
 use pubsub_core::peer::request::ExportMirror;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::time::Instant;
 
-/// How long each step may delay a promotion.
-const STEP_WAIT: Duration = Duration::from_secs(2);
+/// How long a leader may delay a promotion.
+const LEADER_WAIT: Duration = Duration::from_secs(2);
 
 /// A mirror that is about to be promoted.
 struct Promotion {
@@ -23,8 +21,7 @@ struct Promotion {
     is_forced: bool,
 }
 
-/// Returns what each mirror that `changes` promote has of its source. Returns nothing below the
-/// feature level.
+/// Returns what each mirror that `changes` promote has of its source.
 ///
 /// # Errors
 /// 503 if a partition is unavailable, unless its promotion is forced.
@@ -32,19 +29,12 @@ pub(super) async fn prepare(
     service: &Service,
     changes: &[ModeChange],
 ) -> ServiceResult<BTreeMap<TopicName, Inherited>> {
-    let feature = Feature::InheritedPositions;
     let image = service.image().await?;
 
     let mut promotions = BTreeMap::new();
     for change in changes {
         let topic = image.topic_by_name(&change.topic);
         let mirror = topic.filter(|(_, entry)| entry.mirroring.mode == Mode::Mirror);
-        if let (Action::Follow(follow), None) = (&change.action, mirror)
-            && follow.source.pubsub_topic().is_some()
-        {
-            // At the promotion of this new mirror, a broker that is down could hold the level back.
-            service.reaches(feature);
-        }
         if let (Action::Promote { generation, .. }, Some((id, entry))) = (&change.action, mirror)
             && let Some(following) = &entry.mirroring.following
             && let Some(source) = following.source.pubsub_topic()
@@ -54,16 +44,8 @@ pub(super) async fn prepare(
         }
     }
 
-    let mut all = BTreeMap::new();
-    if promotions.is_empty()
-        || !service
-            .await_level(feature, Instant::now() + STEP_WAIT)
-            .await
-    {
-        return Ok(all);
-    }
-
     let known = log_ends(service, &image, &promotions).await;
+    let mut all = BTreeMap::new();
     for (topic, Promotion { source, is_forced }) in promotions {
         let entry = &image.topics[&topic];
         let mut ends = Vec::new();
@@ -95,7 +77,7 @@ async fn log_ends(
 
     let mut reads = Vec::new();
     for (leader, positions) in &by_leader {
-        reads.push(service.ask_within(*leader, ExportMirror(positions.clone(), 0), STEP_WAIT));
+        reads.push(service.ask_within(*leader, ExportMirror(positions.clone(), 0), LEADER_WAIT));
     }
     let responses = join_all(reads).await;
 

@@ -2,7 +2,7 @@
 
 use super::{COMMIT_WAIT, ITEMS_AT_ONCE, admit_change, invalid};
 use crate::service::Service;
-use crate::service::backup::progress::{allow_part, commit, stage};
+use crate::service::backup::progress::{commit, stage};
 use crate::service::context::Context;
 use crate::service::delayed::discard_delayed;
 use crate::service::error::ServiceResult;
@@ -13,7 +13,6 @@ use futures::StreamExt;
 use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::backup::{DelayedBatch, Destination, split_cursor};
 use pubsub_core::delay::partition_of;
-use pubsub_core::feature::Feature;
 use pubsub_core::group::mirrored::{MirrorEdit, RESTORE_GENERATION};
 use pubsub_core::group::work::SettingsChange;
 use pubsub_core::group::{Reader, requests};
@@ -64,7 +63,6 @@ async fn apply_one(service: &Service, cx: &Context, change: StateChange) -> Serv
                 .check()
                 .map_err(|error| invalid(error.to_string()))?;
             topic.partition(progress.partition)?;
-            allow_part(service, &progress).await?;
             is_admitted = holds::admit_import(service, topic.id, &progress).await?;
             (progress.reader(), MirrorEdit::SetProgress(*progress))
         }
@@ -86,9 +84,6 @@ async fn apply_one(service: &Service, cx: &Context, change: StateChange) -> Serv
             (Reader::Group(group), edit)
         }
         StateEdit::RemoveSelector(group, selector) => {
-            if !service.all_support(Feature::SelectorRemoval) {
-                return Err(invalid("not all brokers can remove a selector yet"));
-            }
             (Reader::Group(group), MirrorEdit::RemoveSelector(selector))
         }
         StateEdit::AddDelayed(entries) => {

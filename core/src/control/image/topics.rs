@@ -20,7 +20,7 @@ pub struct TopicEntry {
     /// more than one partition.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub grown: bool,
-    /// Whether the topic is frozen or a mirror. Used from [`crate::feature::Feature::Mirroring`].
+    /// Whether the topic is frozen or a mirror. Used from [`crate::feature::Feature::Snapshots`].
     #[serde(default, skip_serializing_if = "Mirroring::is_unused")]
     pub mirroring: Mirroring,
     /// The version of the metadata to which the topic was added. Set from
