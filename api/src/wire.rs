@@ -12,6 +12,7 @@ pub mod gap;
 pub mod history;
 pub mod metrics;
 pub mod moment;
+pub mod preview;
 pub mod purge;
 pub mod rebalance;
 pub mod redrive;

@@ -11,6 +11,7 @@ pub(crate) mod groups;
 pub(crate) mod limits;
 pub(crate) mod mirror;
 pub(crate) mod monitoring;
+pub(crate) mod preview;
 pub(crate) mod publish;
 pub(crate) mod queue;
 pub(crate) mod read;

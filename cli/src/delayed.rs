@@ -1,11 +1,11 @@
 //! `pubsub delayed`: list, count, cancel.
 
+use crate::confirm::confirmed;
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, shortened, table};
 use crate::subscribe::format::one_line;
 use crate::subscribe::start::shown;
-use crate::topic::confirmed;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use pubsub_core::limits::DELAY_LIST_MAX;

@@ -5,6 +5,7 @@ mod args;
 mod backup;
 mod check;
 mod cluster;
+mod confirm;
 mod connection;
 mod delayed;
 mod exit;

@@ -7,6 +7,7 @@ mod options;
 mod purge;
 mod unpin;
 
+use crate::confirm::{ConfirmArgs, Confirmation};
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, list, or_dash, table};
@@ -24,8 +25,8 @@ use pubsub_core::record::Compression;
 use pubsub_core::wire::admin::{
     PartitionDescription, TopicCreation, TopicDescription, TopicList, TopicPatch,
 };
+use pubsub_core::wire::preview::Proposal;
 use serde_json::Value;
-use std::io::{BufRead, IsTerminal, Write};
 use std::time::Duration;
 
 const RETRY_DEADLINE: Duration = Duration::from_secs(10);
@@ -107,9 +108,8 @@ pub(crate) enum TopicCommand {
         /// the Pubsub Kubernetes operator
         #[arg(long, value_name = "UID")]
         owner_uid: Option<String>,
-        /// Do not ask for confirmation
-        #[arg(long, short)]
-        yes: bool,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
         #[command(flatten)]
         output: OutputArgs,
         #[command(flatten)]
@@ -223,6 +223,8 @@ pub(crate) struct AlterArgs {
     #[arg(long, requires = "owner")]
     take_ownership: bool,
     #[command(flatten)]
+    confirm: ConfirmArgs,
+    #[command(flatten)]
     output: OutputArgs,
     #[command(flatten)]
     connection: Connection,
@@ -319,22 +321,30 @@ pub(crate) async fn run(command: TopicCommand) -> Result<(), Failure> {
             name,
             if_empty,
             owner_uid,
-            yes,
+            confirm,
             output,
             connection,
         } => {
             let name = checked(&name)?;
-            let question = format!("delete topic {name} and all of its records");
-            if !yes && std::io::stdin().is_terminal() && !confirmed(&question, &name)? {
-                return Err(Failure::local("nothing was deleted"));
+            let admin = &connection.client(RETRY_DEADLINE).await?.admin();
+            let owner_uid = owner_uid.as_deref();
+            let deleted = if confirm.skips_preview() || (if_empty && !confirm.dry_run) {
+                Some(admin.delete_topic_as(&name, if_empty, owner_uid).await?)
+            } else {
+                let confirmation = Confirmation {
+                    admin,
+                    proposal: Proposal::DeleteTopic {
+                        topic: name.clone(),
+                    },
+                    owner_uid,
+                    question: format!("delete topic {name} with its records and queues"),
+                    name: &name,
+                };
+                confirmation.run(confirm, &output).await?
+            };
+            if let Some(deleted) = deleted {
+                output.print(&deleted, |it| format!("deleted topic {}", it.topic));
             }
-            let admin = connection.client(RETRY_DEADLINE).await?.admin();
-            let deleted = admin
-                .delete_topic_as(&name, if_empty, owner_uid.as_deref())
-                .await?;
-            output.print(&deleted, |deleted| {
-                format!("deleted topic {}", deleted.topic)
-            });
             Ok(())
         }
     }
@@ -344,18 +354,6 @@ fn checked(name: &str) -> Result<String, Failure> {
     TopicName::try_from(name)
         .map(String::from)
         .map_err(|error| Failure::usage(error.to_string()))
-}
-
-pub(crate) fn confirmed(question: &str, name: &str) -> Result<bool, Failure> {
-    let ask = || {
-        write!(std::io::stderr(), "{question}? Type its name to confirm: ")?;
-        let mut answer = String::new();
-        std::io::stdin().lock().read_line(&mut answer)?;
-        Ok(answer.trim() == name)
-    };
-    ask().map_err(|error: std::io::Error| {
-        Failure::local(format!("can't ask for confirmation: {error}; use --yes"))
-    })
 }
 
 async fn create(args: CreateArgs) -> Result<(), Failure> {
@@ -444,10 +442,26 @@ async fn alter(args: AlterArgs) -> Result<(), Failure> {
         owner_uid: args.owner_uid,
         take_ownership: args.take_ownership,
     };
-    let altered = client
-        .admin()
-        .patch_topic(&checked(&args.name)?, &change, &guard)
-        .await?;
+    let (admin, name) = (&client.admin(), checked(&args.name)?);
+    let altered = if !args.confirm.dry_run && (args.confirm.yes || !may_lose_records(&change)) {
+        admin.patch_topic(&name, &change, &guard).await?
+    } else {
+        let confirmation = Confirmation {
+            admin,
+            proposal: Proposal::AlterTopic {
+                topic: name.clone(),
+                settings: Box::new(change),
+                take_ownership: guard.take_ownership,
+            },
+            owner_uid: guard.owner_uid.as_deref(),
+            question: format!("change topic {name}"),
+            name: &name,
+        };
+        match confirmation.run(args.confirm, &args.output).await? {
+            Some(altered) => altered,
+            None => return Ok(()),
+        }
+    };
     altered
         .warnings
         .iter()
@@ -467,6 +481,17 @@ async fn alter(args: AlterArgs) -> Result<(), Failure> {
         }
         Some(_) | None => Ok(()),
     }
+}
+
+/// Returns whether a change names a setting that can delete records, or move keys.
+fn may_lose_records(change: &TopicPatch) -> bool {
+    matches!(change.retention_ms, Some(Some(_)))
+        || matches!(change.retention_bytes, Some(Some(_)))
+        || change.retention_groups.is_some()
+        || change.keep_finished.is_some()
+        || change.compact.is_some()
+        || change.partitions.is_some()
+        || !change.kafka_settings.is_empty()
 }
 
 fn list_table(topics: &TopicList) -> String {

@@ -45,6 +45,7 @@ pub mod log;
 mod lookup;
 pub mod peer_auth;
 pub mod peer_tls;
+mod preview;
 pub mod producer;
 mod purge;
 mod rebalance;

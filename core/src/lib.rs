@@ -15,6 +15,7 @@ pub mod control;
 pub mod dedup;
 pub mod delay;
 pub mod describe;
+pub mod effect;
 pub mod feature;
 pub mod group;
 pub mod health;

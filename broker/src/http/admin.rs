@@ -11,6 +11,7 @@ pub(crate) mod found_anew;
 pub(crate) mod grants;
 pub(crate) mod mirrors;
 pub(crate) mod overview;
+pub(crate) mod preview;
 pub(crate) mod purge;
 pub(crate) mod rebalance;
 pub(crate) mod remove;
@@ -162,7 +163,16 @@ pub(crate) async fn alter(
 ) -> ServiceResult<Response> {
     let (admin, take_ownership) = Admin::with(app, whole, |query| query.flag("take_ownership"))?;
     let settings: TopicPatch = admin.whole.json()?;
-    let name = changeable(name, "path")?;
+    altered(admin, changeable(name, "path")?, settings, take_ownership).await
+}
+
+/// Changes a topic's settings, and responds with its description and any warnings.
+async fn altered(
+    admin: Admin,
+    name: TopicName,
+    settings: TopicPatch,
+    take_ownership: bool,
+) -> ServiceResult<Response> {
     // Read the topic's old state before the first attempt to change it. If the change is retried,
     // an earlier attempt may already have been applied, so the state seen by the last attempt may
     // not be the old state.

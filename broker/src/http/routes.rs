@@ -166,6 +166,8 @@ fn cluster_administration() -> Vec<Route> {
         .checks_owner()
         .adds_to_tenant(),
         route!(admin::batch::create_many => Token),
+        route!(admin::preview::preview => Token).checks_owner(),
+        route!(admin::preview::confirm => Token).checks_owner(),
         route!(admin::describe::controller => Token).local(),
         route!(admin::describe::isr => Token),
         route!(admin::describe::brokers => Token),

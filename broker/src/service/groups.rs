@@ -237,7 +237,7 @@ async fn topic_with_id(
 }
 
 /// Returns the next offset to read after a committed offset.
-pub(super) fn behind(committed: i64) -> Offset {
+pub(in crate::service) fn behind(committed: i64) -> Offset {
     u64::try_from(committed.saturating_add(1)).unwrap_or_default()
 }
 

@@ -1,18 +1,21 @@
 //! `pubsub group reset`: resets a group's committed offsets.
 
 use super::{RETRY_DEADLINE, group_name, known};
+use crate::confirm::{ConfirmArgs, Confirmation, described};
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, table};
+use crate::signals::say;
 use crate::subscribe::start::{meant_as, place};
 use clap::{ArgGroup, Args};
 use pubsub_client::admin::Admin;
 use pubsub_client::consumer::Start;
 use pubsub_client::transport::CallError;
 use pubsub_core::ids::GroupId;
-use pubsub_core::wire::admin::{GroupReset, ResetGroupRequest, ResetTo};
+use pubsub_core::wire::admin::{GroupReset, ResetGroupRequest, ResetPartition, ResetTo};
 use pubsub_core::wire::client::CommitRequest;
 use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::wire::preview::{Preview, Proposal};
 
 /// Arguments of `pubsub group reset`.
 #[derive(Debug, Args)]
@@ -37,9 +40,8 @@ pub(crate) struct ResetArgs {
     /// Create the group if it does not exist, so that its first consumer starts at these offsets
     #[arg(long, requires = "topic", conflicts_with_all = ["dry_run", "shift_by"])]
     create: bool,
-    /// Show the new offsets without changing anything
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
     #[command(flatten)]
     output: OutputArgs,
     #[command(flatten)]
@@ -52,38 +54,96 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), Failure> {
         topic: args.topic,
         partitions: (!args.partitions.is_empty()).then_some(args.partitions),
         to: ResetTo::Text(args.to.unwrap_or(Start::Earliest).to_parameter()),
-        dry_run: args.dry_run,
+        dry_run: false,
     };
     let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
     if let Some(shift) = args.shift_by {
         request = shifted(&admin, &args.group, request, shift).await?;
     }
 
-    let code_of = |reset: &Result<GroupReset, CallError>| reset.as_ref().err()?.problem_code();
-    let mut reset = admin.reset_group(args.group.as_str(), &request).await;
-    if args.create && code_of(&reset) == Some(ProblemCode::GroupNotFound) {
-        create(&admin, &args.group, &request).await?;
-        reset = admin.reset_group(args.group.as_str(), &request).await;
+    let group = args.group.as_str();
+    // A new group has nothing to lose.
+    let is_new = args.create && create(&admin, &args.group, &request).await?;
+    if is_new || args.confirm.skips_preview() {
+        let reset = admin.reset_group(group, &request).await;
+        args.output
+            .print(&explained(&admin, args.to, reset).await?, shown);
+        return Ok(());
     }
 
-    let code = code_of(&reset);
-    let reset = known(&admin, reset).await;
-    if code == Some(ProblemCode::GroupNotFound) {
-        let hint = "to position a group before its first start, add --topic and --create";
-        return reset.map(drop).map_err(|failure| failure.hint(hint));
-    }
-    let beyond = code == Some(ProblemCode::OffsetOutOfRange);
-    if let (true, Some(Start::Offset(offset))) = (beyond, args.to)
-        && let Some(meant) = meant_as(offset)
-    {
-        return reset.map(drop).map_err(|failure| failure.hint(meant));
-    }
-    args.output.print(&reset?, shown);
+    let confirmation = Confirmation {
+        admin: &admin,
+        proposal: Proposal::Reset {
+            group: group.to_owned(),
+            offsets: request,
+        },
+        owner_uid: None,
+        question: format!("reset group {group}"),
+        name: group,
+    };
+    let preview = explained(&admin, args.to, confirmation.preview().await).await?;
+    let reset = if args.confirm.dry_run {
+        say(&described(&preview));
+        planned(group, &preview)
+    } else {
+        confirmation.apply(&preview).await?
+    };
+    args.output.print(&reset, shown);
     Ok(())
 }
 
-/// Creates a group by committing that it has processed nothing, which is where it would start.
-async fn create(admin: &Admin, group: &GroupId, reset: &ResetGroupRequest) -> Result<(), Failure> {
+/// Adds hints to the error of a reset to `to`.
+async fn explained<T>(
+    admin: &Admin,
+    to: Option<Start>,
+    result: Result<T, CallError>,
+) -> Result<T, Failure> {
+    let code = result.as_ref().err().and_then(CallError::problem_code);
+    let hint = match (code, to) {
+        (Some(ProblemCode::GroupNotFound), _) => {
+            Some("to position a group before its first start, add --topic and --create".to_owned())
+        }
+        (Some(ProblemCode::OffsetOutOfRange), Some(Start::Offset(offset))) => meant_as(offset),
+        _ => None,
+    };
+    let result = known(admin, result).await;
+    result.map_err(|failure| hint.into_iter().fold(failure, Failure::hint))
+}
+
+/// Returns the offsets of a preview in the form of a reset's response.
+fn planned(group: &str, preview: &Preview) -> GroupReset {
+    let partitions = preview.topics.iter().flat_map(|effect| {
+        effect.partitions.iter().map(|moved| ResetPartition {
+            topic: effect.topic.clone(),
+            partition: moved.partition,
+            before: moved.from.cast_signed() - 1,
+            committed: moved.to.cast_signed() - 1,
+            next_offset: moved.to,
+        })
+    });
+    GroupReset {
+        group_id: group.to_owned(),
+        dry_run: true,
+        partitions: partitions.collect(),
+    }
+}
+
+/// Creates a missing group by committing that it has processed nothing, which is where it would
+/// start. Returns whether it was missing.
+async fn create(
+    admin: &Admin,
+    group: &GroupId,
+    reset: &ResetGroupRequest,
+) -> Result<bool, Failure> {
+    let probe = ResetGroupRequest {
+        dry_run: true,
+        ..reset.clone()
+    };
+    let error = admin.reset_group(group.as_str(), &probe).await.err();
+    if error.and_then(|it| it.problem_code()) != Some(ProblemCode::GroupNotFound) {
+        return Ok(false);
+    }
+
     let commit = CommitRequest {
         topic: reset.topic.clone().unwrap_or_default(),
         partition: Some(reset.partitions.as_ref().map_or(0, |all| all[0])),
@@ -95,7 +155,7 @@ async fn create(admin: &Admin, group: &GroupId, reset: &ResetGroupRequest) -> Re
         instance: None,
     };
     admin.set_position(&commit).await?;
-    Ok(())
+    Ok(true)
 }
 
 /// Resolves a shift to an absolute offset, so that a retry cannot apply it twice. A request has one
@@ -135,7 +195,7 @@ async fn shifted(
         topic: Some(rewound.topic),
         partitions: Some(vec![rewound.partition]),
         to: ResetTo::Offset(next.saturating_add_signed(shift)),
-        dry_run: request.dry_run,
+        dry_run: false,
     })
 }
 

@@ -1,14 +1,15 @@
 //! `pubsub topic purge`: deletes a topic's records, but keeps the topic.
 
-use super::{RETRY_DEADLINE, checked, confirmed};
+use super::{RETRY_DEADLINE, checked};
+use crate::confirm::{ConfirmArgs, Confirmation};
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, table};
 use crate::subscribe::start::{place, shown};
 use clap::Args;
 use pubsub_client::consumer::Start;
+use pubsub_core::wire::preview::Proposal;
 use pubsub_core::wire::purge::{PurgeRequest, Purged};
-use std::io::IsTerminal;
 
 pub(super) const EXAMPLES: &str = "Examples:\n  pubsub topic purge events\n  \
     pubsub topic purge events --before 7d --yes\n  pubsub topic purge events --partition 2 --before 1500\n\n\
@@ -19,16 +20,15 @@ pub(super) const EXAMPLES: &str = "Examples:\n  pubsub topic purge events\n  \
 pub(crate) struct PurgeArgs {
     /// Name of the topic
     name: String,
-    /// Delete only the records before this offset, duration (7d means seven days ago) or time (2026-05-01T09:00, local time
+    /// Delete only the records before this offset, PARTITION:OFFSET, duration (7d means seven days ago) or time (2026-05-01T09:00, local time
     /// unless it has a zone) [default: all records]
     #[arg(long, value_name = "WHERE", value_parser = bound)]
     before: Option<PurgeRequest>,
     /// Purge only this partition; required with an offset if the topic has several
     #[arg(long, value_name = "N")]
     partition: Option<u32>,
-    /// Do not ask for confirmation
-    #[arg(long, short)]
-    yes: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
     #[command(flatten)]
     output: OutputArgs,
     #[command(flatten)]
@@ -36,6 +36,11 @@ pub(crate) struct PurgeArgs {
 }
 
 fn bound(text: &str) -> Result<PurgeRequest, String> {
+    if let Some((partition, offset)) = text.split_once(':')
+        && let (Ok(partition), Ok(offset)) = (partition.parse(), offset.parse())
+    {
+        return Ok(PurgeRequest::before_offset(offset).in_partition(partition));
+    }
     match place(text) {
         Ok(Start::Offset(offset)) => Ok(PurgeRequest::before_offset(offset)),
         Ok(Start::Timestamp(ms)) => Ok(PurgeRequest::before_ms(ms)),
@@ -50,29 +55,46 @@ fn bound(text: &str) -> Result<PurgeRequest, String> {
 pub(super) async fn run(args: PurgeArgs) -> Result<(), Failure> {
     let name = checked(&args.name)?;
     let mut request = args.before.unwrap_or_default();
-    request.partition = args.partition;
+    if request
+        .partition
+        .zip(args.partition)
+        .is_some_and(|(one, other)| one != other)
+    {
+        return Err(Failure::usage(
+            "--before and --partition name different partitions",
+        ));
+    }
+    request.partition = request.partition.or(args.partition);
     let records = match (request.before_offset, request.before_ms) {
         (Some(offset), _) => format!("the records before offset {offset}"),
         (None, Some(ms)) => format!("the records before {}", shown(ms)),
         (None, None) => "all records".to_owned(),
     };
-    let partition = args
+    let partition = request
         .partition
         .map(|partition| format!("partition {partition} of "))
         .unwrap_or_default();
     let what = format!("{records} of {partition}topic {name}");
-    if !args.yes && std::io::stdin().is_terminal() && !confirmed(&format!("delete {what}"), &name)?
-    {
-        return Err(Failure::local("nothing was deleted"));
+
+    let admin = &args.connection.client(RETRY_DEADLINE).await?.admin();
+    let purged = if args.confirm.skips_preview() {
+        Some(admin.purge_topic(&name, &request).await?)
+    } else {
+        let confirmation = Confirmation {
+            admin,
+            proposal: Proposal::Purge {
+                topic: name.clone(),
+                records: request,
+            },
+            owner_uid: None,
+            question: format!("delete {what}"),
+            name: &name,
+        };
+        confirmation.run(args.confirm, &args.output).await?
+    };
+    if let Some(purged) = purged {
+        args.output.print(&purged, |purged| report(&what, purged));
     }
-    let purged = args
-        .connection
-        .client(RETRY_DEADLINE)
-        .await?
-        .admin()
-        .purge_topic(&name, &request)
-        .await?;
-    args.output.print(&purged, |purged| report(&what, purged));
     Ok(())
 }
 

@@ -212,7 +212,7 @@ impl<'a> Release<'a> {
         ];
         let (field, flags) = changes.choose(random).unwrap();
         if field.is_none_or(|field| self.manifests.topics[name][field].is_null()) {
-            let line = format!("topic alter {} {flags}", text(&topic["name"]));
+            let line = format!("topic alter {} {flags} --yes", text(&topic["name"]));
             self.pubsub(&Vec::from_iter(line.split(' '))).await;
         }
     }

@@ -500,6 +500,7 @@ async fn topics_groups_and_the_cluster_are_shown_as_json() {
         "0",
         "--to",
         "latest",
+        "--yes",
         "-o",
         "json",
     ];
@@ -540,7 +541,8 @@ async fn a_group_moves_by_a_shift_and_never_to_a_signed_offset() {
 
     for (options, next) in [
         ("--shift-by 3 --dry-run", Some(9)),
-        ("--shift-by +1", Some(7)),
+        ("--shift-by +1", None),
+        ("--shift-by +1 --yes", Some(7)),
         ("--shift-by 4", None),
         ("--shift-by -2", Some(5)),
         ("--shift-by -100", Some(0)),
@@ -550,7 +552,7 @@ async fn a_group_moves_by_a_shift_and_never_to_a_signed_offset() {
 
     let purge = ["topic", "purge", &topic.name, "--before", "4", "--yes"];
     assert_success(&run(&cluster, &purge).await);
-    assert_eq!(reset(&group, "--shift-by 1").await, Ok(5));
+    assert_eq!(reset(&group, "--shift-by 1 --yes").await, Ok(5));
 
     let wide = Topic::create(&cluster, 1, "shifted", "rf=3&partitions=2").await;
     let group = unique("g");

@@ -188,6 +188,11 @@ const RECOVER: &str = "POST /admin/brokers/{broker}/recover";
 /// Kafka client. Each entry names the file and the test in which the operation succeeds.
 const DONE_ELSEWHERE: &[(&str, &str, &str)] = &[
     (
+        "POST /admin/confirm",
+        "tests/tests/process/redrive/previews.rs",
+        "a_confirmation_spares_newer_records_however_often_it_is_sent",
+    ),
+    (
         "POST /session/sqs",
         "tests/tests/combined/matrix/sqs.rs",
         "every_sqs_action_needs_exactly_its_grants",
@@ -1171,6 +1176,31 @@ impl World {
         ]
     }
 
+    fn previewing(&self) -> Vec<Case> {
+        let purge = |topic: &str| json!({"purge": {"topic": topic}});
+        let reset = json!({"reset": {"group": "no-such-group", "offsets": {"to": "latest"}}});
+        let (preview, confirm) = ("POST /admin/preview", "POST /admin/confirm");
+        let outdated = |proposal| Some(json!({"proposal": proposal, "at_ms": 0, "topics": []}));
+
+        let valid = purge(&self.single.name);
+        let mut cases = vec![
+            self.case(preview, "200", "/admin/preview", Some(valid.clone())),
+            self.case(confirm, "CONFLICT", "/admin/confirm", outdated(valid)),
+        ];
+        for (expected, query, proposal) in [
+            ("TOPIC_NOT_FOUND", "", purge("none")),
+            ("GROUP_NOT_FOUND", "", reset),
+            ("TOPIC_OWNED", "?owner_uid=v", purge(&self.owned.name)),
+            ("BODY_TOO_LARGE", "", purge(&"x".repeat(BODY_BYTES_MAX))),
+        ] {
+            let path = format!("/admin/preview{query}");
+            cases.push(self.case(preview, expected, &path, Some(proposal.clone())));
+            let path = format!("/admin/confirm{query}");
+            cases.push(self.case(confirm, expected, &path, outdated(proposal)));
+        }
+        cases
+    }
+
     fn copying(&self) -> Vec<Case> {
         let topic = &self.topic.name;
         let pair = &self.pair.name;
@@ -1843,6 +1873,7 @@ async fn everything_described_is_shown() {
         world.looking_up().await,
         world.working(),
         world.redriving(),
+        world.previewing(),
         world.controlling_jobs(),
         world.finding_and_cancelling_jobs(),
         world.grouping(),
@@ -2000,6 +2031,10 @@ fn good_body(operation: &Operation) -> Content {
             Content::json(r#"{"topic":"t","jobs":[{"partition":0,"offset":0}]}"#)
         }
         (_, Some("tokens")) => Content::json(r#"{"subject":"s","keys":["k"]}"#),
+        (_, Some("preview")) => Content::json(r#"{"purge":{"topic":"t"}}"#),
+        (_, Some("confirm")) => {
+            Content::json(r#"{"proposal":{"purge":{"topic":"t"}},"at_ms":0,"topics":[]}"#)
+        }
         (_, Some("purge")) => Content::json(r#"{"before_offset":0}"#),
         ("PUT", Some("account-keys")) => Content::json(r#"{"keys":[]}"#),
         ("PUT", _) if operation.path.contains("/admin/tenants/") => Content::json("{}"),

@@ -7,6 +7,7 @@ mod faults;
 mod jobs;
 mod messages;
 mod once;
+mod previews;
 mod purge;
 mod records;
 mod settled;

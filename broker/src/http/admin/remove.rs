@@ -6,6 +6,7 @@ use crate::service::admin::changeable;
 use crate::service::error::ServiceResult;
 use axum::extract::State;
 use axum::response::Response;
+use pubsub_core::ids::TopicName;
 use pubsub_core::peer::TopicChange;
 use pubsub_core::wire::admin::TopicDeleted;
 use pubsub_core::wire::error::Problem;
@@ -34,7 +35,14 @@ pub(crate) async fn remove(
     whole: Whole,
 ) -> ServiceResult<Response> {
     let (admin, if_empty) = Admin::with(app, whole, |query| query.flag("if_empty"))?;
-    let name = changeable(name, "path")?;
+    removed(&admin, changeable(name, "path")?, if_empty).await
+}
+
+pub(super) async fn removed(
+    admin: &Admin,
+    name: TopicName,
+    if_empty: bool,
+) -> ServiceResult<Response> {
     let (applied, _) = admin
         .change_topic(&name, TopicChange::Delete { if_empty })
         .await?;

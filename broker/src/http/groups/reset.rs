@@ -8,7 +8,7 @@ use axum::extract::State;
 use pubsub_core::wire::admin::{GroupReset, ResetGroupRequest};
 use pubsub_core::wire::error::Problem;
 
-/// Resets the offsets of an inactive group, in the specified partitions or in every partition that the group has read.
+/// Resets the offsets of an inactive group, in the specified partitions or in all partitions of the topics that the group reads.
 ///
 /// The reset is atomic, and durable on every in-sync replica before the response is sent. The request is
 /// rejected while a member of the group is reading one of the affected topics.

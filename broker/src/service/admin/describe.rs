@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Stands for the retention groups that the caller may not see.
-const HIDDEN_GROUP: &str = "(hidden)";
+pub(in crate::service) const HIDDEN_GROUP: &str = "(hidden)";
 
 /// Returns the topic with the given name, if the caller has at least one permission on it.
 ///

@@ -19,18 +19,21 @@ use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::partition::{AppendError, ReplicaView};
 use pubsub_core::peer::Start;
 use pubsub_core::peer::request::{DropCached, Purge};
-use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::wire::error::{Detail, ProblemCode};
 use pubsub_core::wire::moment::{Unit, time_meant};
 use pubsub_core::wire::purge::{PurgeRequest, Purged};
 use std::time::Duration;
 use tokio::time::Instant;
 
-const ACTION: &str = "topic.purge";
+pub(in crate::service) const ACTION: &str = "topic.purge";
 /// The maximum number of partitions of one topic that are purged concurrently.
 const PARTITIONS_AT_ONCE: usize = 64;
 /// The extra time, after the request's deadline, to wait for a leader's response. This value is
 /// also the timeout for asking another broker to drop its cached records.
 const PEER_WAIT: Duration = Duration::from_secs(1);
+
+/// Partitions, each with the offset before which its records are deleted, or `None` for all records.
+pub(crate) type Bounds = Vec<(u32, Option<Offset>)>;
 
 /// Deletes the oldest records of the given partitions. In each partition, deletes the records
 /// below the given offset, or below the high watermark if the offset is `None`.
@@ -51,7 +54,7 @@ pub(crate) async fn purge(
     service: &Service,
     cx: &Context,
     name: &str,
-    partitions: Vec<(u32, Option<Offset>)>,
+    partitions: Bounds,
     deadline: Instant,
 ) -> ServiceResult<Vec<ServiceResult<Offset>>> {
     let topic = topic_to_manage(service, cx, name, ACTION).await?;
@@ -83,21 +86,35 @@ pub(crate) async fn purge_topic(
     deadline: Instant,
 ) -> ServiceResult<Purged> {
     let topic = topic_to_manage(service, cx, name, ACTION).await?;
-    let planned = async {
-        if let Some(uid) = owner_uid {
-            check_owner(&*service.image().await?, &topic.name, uid)
-                .map_err(|refused| refusal(&refused))?;
+    let began_ms = crate::clock::trusted_ms();
+    let bounds = plan(service, &topic, request, owner_uid).await;
+    let bounds = bounds.inspect_err(|error| cx.audit(ACTION, name, Some(error)))?;
+
+    let is_open = bounds.iter().any(|(_, before)| before.is_none());
+    let purged = purge_before(service, cx, topic, bounds, deadline).await;
+    purged.map_err(|mut error| {
+        if is_open && error.is_ambiguous() {
+            error.0.detail = Detail::Text(format!(
+                "{}. To keep the records that are published meanwhile, add before_ms {began_ms}",
+                error.0.detail
+            ));
         }
-        // Report an upgrade in progress as a temporary condition (503), as the other changes
-        // under `/admin` do.
-        allow_purge(service)
-            .await
-            .map_err(|error| unavailable(error.0.detail.to_string()))?;
-        purge_bounds(service, &topic, request).await
-    };
-    let bounds = planned
-        .await
-        .inspect_err(|error| cx.audit(ACTION, name, Some(error)))?;
+        error
+    })
+}
+
+/// Applies a [`plan`] that the caller is authorized for.
+///
+/// # Errors
+/// See [`purge_topic`].
+pub(crate) async fn purge_before(
+    service: &Service,
+    cx: &Context,
+    topic: Topic,
+    bounds: Bounds,
+    deadline: Instant,
+) -> ServiceResult<Purged> {
+    let name = topic.name.to_string();
     let id = topic.id;
     let partitions = bounds
         .iter()
@@ -128,13 +145,22 @@ pub(crate) async fn purge_topic(
     }
 }
 
-/// Returns the partitions that a request selects, each with the offset before which records are
-/// deleted, or `None` to delete all records.
-async fn purge_bounds(
+/// Checks that a purge is possible, and returns the partitions that it selects.
+pub(in crate::service) async fn plan(
     service: &Service,
     topic: &Topic,
     request: PurgeRequest,
-) -> ServiceResult<Vec<(u32, Option<Offset>)>> {
+    owner_uid: Option<&str>,
+) -> ServiceResult<Bounds> {
+    if let Some(uid) = owner_uid {
+        let image = service.image().await?;
+        check_owner(&image, &topic.name, uid).map_err(|refused| refusal(&refused))?;
+    }
+    // Report an upgrade in progress as a temporary condition (503), as the other changes under
+    // `/admin` do.
+    let allowed = allow_purge(service).await;
+    allowed.map_err(|error| unavailable(error.0.detail.to_string()))?;
+
     let fault = |msg: String| ServiceError::field("value_error", &["body", "before_ms"], msg);
     let partitions = match request.partition {
         None if request.before_offset.is_none() => 0..topic.partitions(),
@@ -171,7 +197,7 @@ async fn purge_partitions(
     service: &Service,
     cx: &Context,
     topic: Topic,
-    partitions: Vec<(u32, Option<Offset>)>,
+    partitions: Bounds,
     deadline: Instant,
 ) -> ServiceResult<Vec<ServiceResult<Offset>>> {
     let spared = spare_redriven_jobs(service, &topic, &partitions).await;
@@ -204,7 +230,7 @@ async fn purge_partitions(
 }
 
 /// Fails if a purge would delete a dead letter that was redriven, and whose job is not finished.
-async fn spare_redriven_jobs(
+pub(in crate::service) async fn spare_redriven_jobs(
     service: &Service,
     topic: &Topic,
     partitions: &[(u32, Option<Offset>)],

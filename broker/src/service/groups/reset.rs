@@ -12,6 +12,26 @@ use pubsub_core::group::{GroupDescription, GroupError, requests};
 use pubsub_core::ids::{GroupId, Offset, TopicId, TopicPartition};
 use pubsub_core::peer::Start;
 use pubsub_core::wire::admin::{GroupReset, ResetGroupRequest, ResetPartition, ResetTo};
+use std::collections::BTreeMap;
+
+/// An authorized reset whose target is resolved to offsets.
+pub(crate) struct Plan {
+    pub(in crate::service) group: GroupId,
+    pub(in crate::service) description: GroupDescription,
+    /// Sorted by topic and partition.
+    pub(in crate::service) places: Vec<Place>,
+    /// No committed offset covers redriven jobs, so only a reset of whole topics to their ends skips them.
+    pub(in crate::service) skips_redriven_jobs: bool,
+}
+
+/// The move of a group in one partition.
+pub(in crate::service) struct Place {
+    pub(in crate::service) topic: Topic,
+    pub(in crate::service) at: TopicPartition,
+    /// The committed offset, or −1.
+    pub(in crate::service) before: i64,
+    pub(in crate::service) next: Offset,
+}
 
 /// Resets an inactive group's offsets.
 pub(crate) async fn reset(
@@ -20,79 +40,109 @@ pub(crate) async fn reset(
     group: GroupId,
     request: ResetGroupRequest,
 ) -> ServiceResult<GroupReset> {
-    let reset = async {
+    let plan = plan(service, cx, group, &request, &BTreeMap::new()).await?;
+    if request.dry_run {
+        plan.require_inactive()?;
+        return Ok(plan.response(true));
+    }
+    plan.apply(service, cx).await
+}
+
+/// Resolves a reset. The partitions in `fixed` move to these offsets, wherever the target is by now.
+pub(in crate::service) async fn plan(
+    service: &Service,
+    cx: &Context,
+    group: GroupId,
+    request: &ResetGroupRequest,
+    fixed: &BTreeMap<TopicPartition, Offset>,
+) -> ServiceResult<Plan> {
+    let planned = async {
         cx.may_manage_group(group.as_str())?;
         let start = start_of(&request.to)?;
         if let Some(topic) = &request.topic {
             cx.principal.may_reset(topic)?;
         }
         let description = service.describe_group(&group).await?;
-        let places = places(service, &request, &description, cx).await?;
-        places
+        let partitions = partitions(service, request, &description, cx).await?;
+        partitions
             .iter()
             .try_for_each(|(topic, _)| cx.principal.may_reset(topic.name.as_str()))?;
-        let placed = join_all(places.iter().map(async |(topic, tp)| {
-            let next = next_offset(service, (topic, *tp), start).await?;
-            Ok(ResetPartition {
-                topic: topic.name.to_string(),
-                partition: tp.partition,
-                before: committed(&description, *tp),
-                committed: last_finished(next),
-                next_offset: next,
-            })
-        }));
-        let partitions = placed
-            .await
-            .into_iter()
-            .collect::<ServiceResult<Vec<ResetPartition>>>()?;
-        if request.dry_run {
-            let is_read = |(topic, _): &(Topic, TopicPartition)| {
-                let mut assigned = description
-                    .members
-                    .iter()
-                    .flat_map(|member| &member.assigned);
-                assigned.any(|(read, _)| *read == topic.id)
-            };
-            if places.iter().any(is_read) {
-                return Err(group_error(&GroupError::NotEmpty));
-            }
-        } else {
-            let positions = places.iter().zip(&partitions);
-            let positions = positions
-                .map(|((_, tp), at)| (tp.topic, tp.partition, at.committed))
-                .collect();
-            let change = requests::reset(group.clone(), positions);
-            service
-                .change_group(cx, "group.reset", &group, change)
-                .await?;
-            if matches!(start, Start::Latest) && request.partitions.is_none() {
-                skip_redriven_jobs(service, &group, &description, &places).await?;
-            }
+
+        let has_several_topics = partitions.windows(2).any(|it| it[0].0.id != it[1].0.id);
+        if has_several_topics && matches!(start, Start::Offset(_)) {
+            let msg = "the group reads several topics, whose offsets are unrelated: name one";
+            return Err(ServiceError::field("missing", &["body", "topic"], msg));
         }
-        Ok(GroupReset {
-            group_id: group.to_string(),
-            dry_run: request.dry_run,
-            partitions,
+
+        let places = partitions.into_iter().map(|(topic, at)| {
+            let start = fixed.get(&at).map_or(start, |next| Start::Offset(*next));
+            let before = committed(&description, at);
+            async move {
+                let next = next_offset(service, (&topic, at), start).await?;
+                Ok(Place {
+                    topic,
+                    at,
+                    before,
+                    next,
+                })
+            }
+        });
+        let places: Vec<ServiceResult<Place>> = join_all(places).await;
+        Ok(Plan {
+            group: group.clone(),
+            places: places.into_iter().collect::<ServiceResult<_>>()?,
+            description,
+            skips_redriven_jobs: matches!(start, Start::Latest) && request.partitions.is_none(),
         })
     };
-    cx.audit_if_forbidden("group.reset", group.as_str(), reset.await)
+    cx.audit_if_forbidden("group.reset", group.as_str(), planned.await)
 }
 
-/// Finishes the redriven jobs in the topics of `places`, which no committed offset covers.
-async fn skip_redriven_jobs(
-    service: &Service,
-    group: &GroupId,
-    description: &GroupDescription,
-    places: &[(Topic, TopicPartition)],
-) -> ServiceResult<()> {
-    for queue in &description.working_on {
-        let is_reset = places.iter().any(|(topic, _)| topic.id == queue.topic);
-        if is_reset && queue.totals().redriven > 0 {
-            let skip = requests::skip_jobs(group.clone(), queue.topic, vec![]);
-            service.group(skip, coordinator_deadline()).await?;
+impl Plan {
+    pub(in crate::service) fn require_inactive(&self) -> ServiceResult<()> {
+        let members = self.description.members.iter();
+        let mut assigned = members.flat_map(|member| &member.assigned);
+        match assigned.any(|(topic, _)| self.resets(*topic)) {
+            true => Err(group_error(&GroupError::NotEmpty)),
+            false => Ok(()),
         }
     }
-    Ok(())
+
+    pub(crate) async fn apply(self, service: &Service, cx: &Context) -> ServiceResult<GroupReset> {
+        let position = |it: &Place| (it.at.topic, it.at.partition, last_finished(it.next));
+        let positions = self.places.iter().map(position).collect();
+        let change = requests::reset(self.group.clone(), positions);
+        service
+            .change_group(cx, "group.reset", &self.group, change)
+            .await?;
+
+        for queue in &self.description.working_on {
+            if self.skips_redriven_jobs && self.resets(queue.topic) && queue.totals().redriven > 0 {
+                let skip = requests::skip_jobs(self.group.clone(), queue.topic, vec![]);
+                service.group(skip, coordinator_deadline()).await?;
+            }
+        }
+        Ok(self.response(false))
+    }
+
+    fn resets(&self, topic: TopicId) -> bool {
+        self.places.iter().any(|it| it.at.topic == topic)
+    }
+
+    fn response(&self, dry_run: bool) -> GroupReset {
+        let partitions = self.places.iter().map(|place| ResetPartition {
+            topic: place.topic.name.to_string(),
+            partition: place.at.partition,
+            before: place.before,
+            committed: last_finished(place.next),
+            next_offset: place.next,
+        });
+        GroupReset {
+            group_id: self.group.to_string(),
+            dry_run,
+            partitions: partitions.collect(),
+        }
+    }
 }
 
 fn start_of(to: &ResetTo) -> ServiceResult<Start> {
@@ -111,7 +161,7 @@ fn start_of(to: &ResetTo) -> ServiceResult<Start> {
 }
 
 /// Returns the partitions that a reset request applies to.
-async fn places(
+async fn partitions(
     service: &Service,
     request: &ResetGroupRequest,
     description: &GroupDescription,
@@ -136,24 +186,9 @@ async fn places(
         ));
     }
     let image = service.image().await?;
-    let read = description
-        .committed
-        .iter()
-        .map(|(topic, partition, _)| (*topic, *partition));
-    let held = description
-        .members
-        .iter()
-        .flat_map(|member| member.assigned.iter().copied());
-    let mut all: Vec<(TopicId, u32)> = read.chain(held).collect();
-    all.sort_unstable();
-    all.dedup();
     // Skip the offsets of a topic that is being deleted.
-    let known = all.into_iter().filter_map(|(topic, partition)| {
-        Some((
-            Topic::of(&image, topic)?,
-            TopicPartition { topic, partition },
-        ))
-    });
+    let read = description.places(&image).into_keys();
+    let known = read.filter_map(|at| Some((Topic::of(&image, at.topic)?, at)));
     Ok(known.collect())
 }
 

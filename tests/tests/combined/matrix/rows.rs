@@ -254,6 +254,15 @@ fn topics() -> Vec<Row> {
         http("PATCH /admin/topics/{name}", MANAGE_TOPIC).body(r#"{"partitions": 2}"#),
         http("DELETE /admin/topics/{name}", MANAGE_TOPIC),
         http("POST /admin/topics/{name}/purge", MANAGE_TOPIC).body("{}"),
+        http("POST /admin/preview", MANAGE_TOPIC).body(r#"{"purge": {"topic": "{topic}"}}"#),
+        http("POST /admin/preview", MANAGE_TOPIC).body(r#"{"delete_topic": {"topic": "{topic}"}}"#),
+        http("POST /admin/preview", MANAGE_TOPIC)
+            .body(r#"{"alter_topic": {"topic": "{topic}", "settings": {"min_isr": 1}}}"#),
+        http("POST /admin/preview", CHANGE_OFFSETS)
+            .body(r#"{"reset": {"group": "{group}", "offsets": {"to": "latest"}}}"#),
+        http("POST /admin/confirm", MANAGE_TOPIC)
+            .body(r#"{"proposal": {"purge": {"topic": "{topic}"}}, "at_ms": 0, "topics": []}"#)
+            .result(409),
         http("DELETE /admin/topics/{name}/pins", MANAGE_TOPIC),
         http("POST /admin/topics/{name}/elect", MANAGE_TOPIC),
         http("POST /admin/topics/{name}/reassign", MANAGE_TOPIC)

@@ -95,7 +95,7 @@ async fn a_purge_trims_to_an_offset_or_a_time_or_empties_the_topic() {
             json!({"compact": true}),
         )
         .await;
-    let (code, output) = queue.cli(&format!("topic purge {name}")).await;
+    let (code, output) = queue.cli(&format!("topic purge {name} --yes")).await;
     assert!(
         code == 0 && output.contains("deleted all records") && output.contains("dead letters"),
         "{output}"

@@ -5,14 +5,14 @@ use super::reporter::Reporter;
 use crate::cluster::broker::Broker;
 use crate::cluster::groups::coordinator;
 use crate::service::Service;
-use crate::service::context::Context;
+use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{ServiceResult, unavailable};
 use crate::service::router::Operation;
 use pubsub_core::control::image::Image;
 use pubsub_core::feature::Feature;
 use pubsub_core::group::GroupDescription;
-use pubsub_core::ids::{BrokerId, GroupId, TopicId, TopicPartition};
-use pubsub_core::limits::GROUP_PARTITIONS;
+use pubsub_core::ids::{BrokerId, GroupId, TopicId, TopicName, TopicPartition};
+use pubsub_core::limits::{GROUP_PARTITIONS, GROUPS_TOPIC};
 use pubsub_core::peer::messages::PartitionEnds;
 use pubsub_core::peer::request::GroupReports;
 use pubsub_core::wire::admin::GroupAssignment;
@@ -113,6 +113,24 @@ pub(crate) async fn group_rows(
         groups: rows.collect(),
         groups_complete,
     })
+}
+
+/// Returns the groups that read a topic, or have pending dead letters in any. Returns `None` unless
+/// every coordinator has reported.
+pub(in crate::service) async fn depending_on(
+    service: &Service,
+    topic: TopicId,
+) -> ServiceResult<Option<Vec<GroupId>>> {
+    let image = service.image().await?;
+    let name = TopicName::try_from(GROUPS_TOPIC).expect("a valid name");
+    if image.topic_by_name(&name).is_none() {
+        return Ok(Some(Vec::new()));
+    }
+
+    let (mut reports, is_complete) = visible_groups(service, &SYSTEM, &image).await;
+    let depends = |it: &TopicProgress| it.topic == topic || it.dead_letters > 0;
+    reports.retain(|report| report.topics.iter().any(depends));
+    Ok(is_complete.then(|| reports.into_iter().map(|it| it.group).collect()))
 }
 
 /// Returns the groups that the caller may see, sorted by name and without the topics that the
