@@ -5,7 +5,15 @@ from __future__ import annotations
 from contextlib import closing
 
 from cluster import eventually
-from deployment import Deployment, arn_of, bodies, connect, error_of, receive, redrive_policy
+from deployment import (
+    Deployment,
+    arn_of,
+    bodies,
+    connect,
+    error_of,
+    receive,
+    redrive_policy,
+)
 
 ATTRIBUTES = {"bytes": {"DataType": "Binary.gif", "BinaryValue": b"\xff\x00"}}
 
@@ -60,7 +68,7 @@ def test_messages_return_to_their_own_queues_and_to_no_other_reader(site: Deploy
 
 
 def test_fifo_messages_keep_their_order_on_both_routes(site: Deployment) -> None:
-    messages = [f"step {number}" for number in range(12)]
+    messages = [f"step-{number}" for number in range(12)]
     fail(site, "steps.fifo", "steps-failed.fifo", messages)
     assert move(site, "steps-failed.fifo")["ApproximateNumberOfMessagesMoved"] == 12
     assert bodies(receive(site.sqs, "steps.fifo", 12, VisibilityTimeout=0)) == messages
