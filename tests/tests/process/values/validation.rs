@@ -228,7 +228,10 @@ async fn a_redrive_returns_what_the_topic_once_accepted_but_no_forged_invalid_va
     assert_eq!(skipped.len(), 5, "{redriven}");
     assert!(skipped[0]["reason"].to_string().contains("original record"));
 
-    let jobs = topic.take(json!({})).await;
+    let mut jobs = Vec::new();
+    while jobs.len() < 2 {
+        jobs.extend(topic.take(json!({})).await);
+    }
     let totals = Vec::from_iter(
         jobs.iter()
             .map(|job| job["value"]["total"].as_u64().unwrap()),
