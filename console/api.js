@@ -63,16 +63,29 @@ const UNKNOWN = { subject: null, administer: true, monitor: true, create: true, 
 /** Returns what the user may do. @type {(on?: { topic: string } | { group: string }, signal?: AbortSignal) => Promise<Permitted>} */
 export const permitted = (on, signal) => get(`ui/permissions?${new URLSearchParams(on)}`, signal).catch((error) => (error.status === 404 ? UNKNOWN : Promise.reject(error)));
 
-/** @type {Change} */
-export async function change(method, path, body) {
+/** Sends a request with a body once. Returns null if no response arrives. @param {string} method @param {string} path @param {string | object} [body] */
+async function submit(method, path, body) {
   // Finds a broker that answers.
   await look('livez');
   const json = typeof body === 'object' ? JSON.stringify(body) : body;
   const answer = await send(path, { method, headers: { 'content-type': 'application/json' }, body: json }, SLOW_MS);
+  if (answer?.status === 401) signIn();
+  if (answer && !answer.ok) throw await refusal(answer);
+  return answer;
+}
+
+/** @type {Change} */
+export async function change(method, path, body) {
+  const answer = await submit(method, path, body);
   if (!answer) throw new Error('Connection lost. The change may have been applied: check before you retry.');
-  if (answer.status === 401) signIn();
-  if (!answer.ok) throw await refusal(answer);
   return answer.json();
+}
+
+/** Returns an operation's preview as text, because parsing would round a schema's numbers before they are confirmed. @param {string | object} proposal */
+export async function previewOf(proposal) {
+  const answer = await submit('POST', 'admin/preview', proposal);
+  if (!answer) throw toFailure({ detail: 'No broker responded.', status: 0 });
+  return answer.text();
 }
 
 /** @type {Every} */

@@ -1,7 +1,7 @@
 // A topic's pending delayed records.
 
-import { change } from './api.js';
-import { confirmation } from './dialog.js';
+import { change, get, SLOW_MS } from './api.js';
+import { countedConfirmation } from './dialog.js';
 import { button } from './dom.js';
 import { filterField } from './form.js';
 import { clock, counted } from './format.js';
@@ -10,19 +10,29 @@ import { pager } from './pager.js';
 import { keyOf, preview } from './record.js';
 import { hex, parseHex } from './value.js';
 
+/** The records of one request while counting, and the most requests. */
+const [STEP, REQUESTS_MAX] = [1_000, 100];
+
 /** @param {Topic} topic @param {AbortSignal} signal @param {Permitted} may */
 export function delayed({ name }, signal, may) {
   const path = `topics/${name}/delayed`;
 
-  /** @param {string} to @param {string} what */
-  function cancel(to, what) {
+  /** @param {string} to @param {(signal: AbortSignal) => Promise<string>} findEffect */
+  function cancel(to, findEffect) {
     const work = async () => `${counted((await change('DELETE', to)).cancelled, 'record')} cancelled.`;
-    confirmation('Cancel delivery', `${what} will be discarded.`, () => list.act(work));
+    countedConfirmation('Cancel delivery', findEffect, () => list.act(work));
+  }
+
+  /** @param {AbortSignal} signal */
+  async function effectOfAll(signal) {
+    const { count } = await get(`${path}?limit=0`, signal, SLOW_MS);
+    return `${counted(count, 'pending record')} of ${name} will be discarded, and so will any that are scheduled before you confirm.`;
   }
 
   /** @param {Delayed} record @param {string} text */
-  function row({ id, partition, due_ms: due }, text) {
-    const press = () => cancel(`${path}/${encodeURIComponent(id)}`, `The record due at ${clock(due)}, and all records that were published in the same request,`);
+  function row(record, text) {
+    const { id, partition, due_ms: due } = record;
+    const press = () => cancel(`${path}/${encodeURIComponent(id)}`, (signal) => effectOfOne(path, record, signal));
     return [{ text: clock(due), sort: due }, partition, ...preview('Delayed record', text, due), ...(may.publish ? [{ text: 'Cancel…', press }] : [])];
   }
 
@@ -43,7 +53,7 @@ export function delayed({ name }, signal, may) {
   }
 
   const key = filterField('key', 'Key contains', filter);
-  const everything = button('Cancel all…', { class: 'bad', hidden: Boolean(key.applied()), onclick: () => cancel(path, `All pending records of ${name}`) });
+  const everything = button('Cancel all…', { class: 'bad', hidden: Boolean(key.applied()), onclick: () => cancel(path, effectOfAll) });
   const list = pager(
     signal,
     {
@@ -58,4 +68,29 @@ export function delayed({ name }, signal, may) {
     may.manage && everything,
   );
   return list.element;
+}
+
+/**
+ * Describes what cancelling a record discards: all records of its request. They can differ in their partitions and due times, and
+ * brokers cannot filter by request, so the whole list is read.
+ * @param {string} path
+ * @param {Delayed} record
+ * @param {AbortSignal} signal
+ */
+async function effectOfOne(path, { id, due_ms: due }, signal) {
+  const query = new URLSearchParams({ limit: String(STEP) });
+  let [found, isComplete] = [0, false];
+  for (let requests = 0; requests < REQUESTS_MAX && !isComplete; requests += 1) {
+    /** @type {{ records: Delayed[], next?: string }} */
+    const { records, next } = await get(`${path}?${query}`, signal, SLOW_MS);
+    found += records.filter((record) => record.id === id).length;
+    isComplete = !next;
+    query.set('after', next ?? '');
+  }
+
+  const which = `due at ${clock(due)}`;
+  const others = 'all others that were published in the same request';
+  if (!isComplete) return `At least ${counted(Math.max(found, 1), 'record')} will be discarded: the one ${which}, and ${others}. Too many records are pending to count them all.`;
+  if (!found) throw new Error('This record is no longer pending.');
+  return found === 1 ? `1 record, ${which}, will be discarded.` : `${counted(found, 'record')} will be discarded: the one ${which}, and ${others}.`;
 }

@@ -5,6 +5,7 @@ const ADVICE = [
   [/with POST \/admin\/topics\S*/, 'on the Topics page'],
   [/with PATCH \/admin\/topics\S*/, 'in its settings'],
   [/with PATCH \/groups\/.*/, 'with the command-line tool'],
+  [/: preview the operation again\..*/s, '.'],
   [/ \(see the owner field of this error\)|, or pass take_ownership=true.*/g, ''],
   [/[;,] (?:see|as in) (?:GET|POST|PUT|PATCH|DELETE) \/\S*/g, ''],
 ];

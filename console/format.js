@@ -1,5 +1,7 @@
 // Numbers and times as people read them.
 
+import { durationParts } from './units.js';
+
 const grouped = new Intl.NumberFormat('en');
 const rounded = new Intl.NumberFormat('en', { maximumSignificantDigits: 3 });
 
@@ -11,29 +13,28 @@ export const counted = (number, name) => `${count(number)} ${name}${number === 1
 
 export const rate = rounded.format;
 
-/** @param {[number, string][]} units the largest first @returns {(number: number) => string} */
-const inUnits = (units) => (number) => {
-  const [size, name] = units.find(([size]) => number >= size) ?? units[units.length - 1];
+/** The largest first. @type {[number, string][]} */
+const SIZES = [[2 ** 40, 'TiB'], [2 ** 30, 'GiB'], [2 ** 20, 'MiB'], [2 ** 10, 'KiB'], [1, 'B']];
+
+/** @param {number} number */
+export function bytes(number) {
+  const [size, name] = SIZES.find(([size]) => number >= size) ?? SIZES[SIZES.length - 1];
   return `${rounded.format(number / size)} ${name}`;
-};
+}
 
-export const bytes = inUnits([[2 ** 40, 'TiB'], [2 ** 30, 'GiB'], [2 ** 20, 'MiB'], [2 ** 10, 'KiB'], [1, 'B']]);
-export const duration = inUnits([[86_400_000, 'd'], [3_600_000, 'h'], [60_000, 'min'], [1_000, 's'], [1, 'ms']]);
+/** Returns the two largest parts of a duration, such as `1h30m`. @param {number} ms */
+export const duration = (ms) => durationParts(ms < 1_000 ? ms : ms - (ms % 1_000)).slice(0, 2).join('');
 
-/** Returns a time of day, with the day unless that is today. @param {number} ms @param {boolean} [fine] with milliseconds */
+/** @param {number} number */
+const padded = (number, digits = 2) => String(number).padStart(digits, '0');
+
+/** Returns a local time with its zone, and with its date unless that is today. Fields accept this text. @param {number} ms @param {boolean} [fine] with milliseconds */
 export function clock(ms, fine) {
   const date = new Date(ms);
-  const day = date.toDateString() === new Date().toDateString() ? '' : date.toDateString().slice(4, 11);
-  return day + date.toTimeString().slice(0, 8) + (fine ? `.${String(date.getMilliseconds()).padStart(3, '0')}` : '');
-}
+  const day = date.toDateString() === new Date().toDateString() ? '' : `${date.getFullYear()}-${padded(date.getMonth() + 1)}-${padded(date.getDate())} `;
+  const time = date.toTimeString().slice(0, 8) + (fine ? `.${padded(date.getMilliseconds(), 3)}` : '');
 
-/** Parses a time of today, or a date that starts with its year. @param {string} text */
-export function moment(text) {
-  // `Date.parse` finds a date in almost any text with a digit, and reads a date without a time as UTC.
-  const ms = Date.parse(/^\d{1,2}:/.test(text) ? `${new Date().toDateString()} ${text}` : /^\d{4}-\d\d-\d\d/.test(text) ? text.replace(/^.{10}$/, '$& 00:00') : '');
-  if (Number.isNaN(ms)) throw new Error('Use an offset or a time: 14:30, or 2026-05-01 14:30.');
-  return ms;
+  const ahead = -date.getTimezoneOffset();
+  const zone = `${ahead < 0 ? '-' : '+'}${padded(Math.floor(Math.abs(ahead) / 60))}:${padded(Math.abs(ahead) % 60)}`;
+  return day + time + (ahead ? zone : 'Z');
 }
-
-/** Converts an offset or a time to the API's `from` parameter. @param {string} text */
-export const start = (text) => (/^\d+$/.test(text) ? text : `timestamp:${moment(text)}`);

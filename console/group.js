@@ -4,14 +4,14 @@ import { describePermissions } from './access.js';
 import { goAfter } from './address.js';
 import { change, get, permitted, SLOW_MS, segment } from './api.js';
 import { healthy } from './cluster.js';
-import { confirmation, dialog } from './dialog.js';
+import { countedConfirmation } from './dialog.js';
 import { button, empty, h, put, say, title } from './dom.js';
 import { reworded } from './failure.js';
-import { form, input, labelled } from './form.js';
 import { count, counted, duration } from './format.js';
 import { lagOf, PAUSED, REBALANCING } from './groups.js';
 import { history } from './lag.js';
 import { openQueue, queueOf } from './queue.js';
+import { resetGroup } from './reset.js';
 import { resource } from './resource.js';
 import { table } from './table.js';
 
@@ -23,16 +23,19 @@ const ASSIGNED_MAX = 8;
 /** @type {View} */
 export function group(main, signal, [name, tab, addressed]) {
   const path = `groups/${segment(name)}`;
-  const reset = button('Reset…', { onclick: () => resetter(name, path) });
+  const reset = button('Reset…', { onclick: () => resetGroup(name, topics) });
   const actions = h('div.row', { hidden: true }, reset, button('Delete…', { class: 'bad', onclick: () => remove(name, path) }));
   /** The topic of the queue that is shown. Its buttons must not move to another one. @type {string | undefined} */
   let topic;
+  /** The topics that the group reads. @type {string[]} */
+  let topics = [];
 
   /** @returns {Promise<GroupPage>} */
   async function load() {
     const requestedAt = performance.now();
     /** @type {[Group, Permitted]} */
     const [group, may] = await Promise.all([get(path, signal, SLOW_MS), permitted({ group: name }, signal)]);
+    topics = [...new Set(group.partitions.map((at) => at.topic))];
     const all = group.work ?? [];
     topic ??= (all.find((work) => work.topic === addressed) ?? all[0])?.topic;
     const work = all.find((work) => work.topic === topic);
@@ -133,8 +136,16 @@ function activity({ members, work = [] }) {
 
 /** @param {string} name @param {string} path */
 function remove(name, path) {
-  const effect = `This deletes the offsets, queue settings and open jobs of ${name}. Its topics keep their records. A consumer or worker that returns starts as a new group.`;
-  confirmation('Delete the group', effect, () => goAfter(change('DELETE', path), '#/groups'));
+  /** @param {AbortSignal} signal */
+  async function findEffect(signal) {
+    /** @type {Group} */
+    const group = await get(path, signal, SLOW_MS);
+    const [lag, noun] = [lagOf(group), group.work?.length ? 'unfinished job' : 'unread record'];
+    const backlog = Number.isNaN(lag) ? `an unknown number of ${noun}s` : counted(lag, noun);
+    return `This deletes the offsets, queue settings and open jobs of ${name}, which has ${backlog}. Its topics keep their records, until retention deletes them. A consumer or worker that returns starts as a new group, so it can repeat or skip records.`;
+  }
+
+  countedConfirmation('Delete the group', findEffect, () => goAfter(change('DELETE', path), '#/groups'));
 }
 
 /** @param {Work} work @returns {Told} */
@@ -161,37 +172,4 @@ function selectors() {
   }
 
   return { element, show };
-}
-
-/** Previews a reset first. @param {string} name @param {string} path */
-function resetter(name, path) {
-  const preview = table('Changes', ['*Topic', '#Partition', '#Current', '#New', 'Effect']);
-  /** @type {object} */
-  let wanted;
-  const send = (dry_run = false) => change('POST', `${path}/reset`, { ...wanted, dry_run });
-  const sure = form('Reset the group', () => send().then(() => opened.close()), preview.element);
-  const ask = form(
-    'Preview',
-    async (given) => {
-      const [to, topic, partition] = [given('to').trim(), given('topic').trim(), given('partition')];
-      if (partition && !topic) throw new Error('Enter the topic of the partition.');
-      wanted = { to: /^\d+$/.test(to) ? Number(to) : to, ...(topic && { topic }), ...(partition && { partitions: [Number(partition)] }) };
-      /** @type {{ partitions: Moved[] }} */
-      const { partitions } = await send(true);
-      const rows = partitions.map(({ topic, partition, before, next_offset: next }) => {
-        const by = next - before - 1;
-        const means = by > 0 ? { text: `${counted(by, 'offset')} skipped`, kind: 'bad' } : by ? `${counted(-by, 'offset')} replayed` : 'no change';
-        return [topic, partition, before + 1, next, means];
-      });
-      preview.fill(rows);
-      sure.hidden = !rows.length;
-      return rows.length ? '' : 'Enter a topic.';
-    },
-    labelled('Reset to', input('to', { value: 'earliest', required: true }), 'earliest, latest, an offset or a time: 2026-05-01T14:30:00Z'),
-    labelled('Topic', input('topic', { placeholder: 'all topics of this group' })),
-    labelled('Partition', input('partition', { type: 'number', min: 0, placeholder: 'all partitions' })),
-  );
-  sure.hidden = true;
-  ask.addEventListener('input', () => sure.toggleAttribute('hidden', true));
-  const opened = dialog(`Reset ${name}`, ask, sure);
 }

@@ -6,6 +6,7 @@ import { form, input, labelled } from './form.js';
 import { clock } from './format.js';
 import { isJson } from './json.js';
 import { whyReadOnly } from './mirror.js';
+import { DURATION } from './units.js';
 import { base64, parseHex } from './value.js';
 
 const EXPECTED = { json: 'JSON.', text: 'Any text.', either: 'JSON, or any text.' };
@@ -18,7 +19,7 @@ export function publisher({ name, config }) {
   const tombstone = input('tombstone', { type: 'checkbox', onchange: () => value.toggleAttribute('disabled', tombstone.checked) });
   const target = input('partition', { type: 'number', min: 0, placeholder: 'by key, or round-robin' });
   const more = [labelled('Headers', headers, 'One per line.'), labelled('Partition', target)];
-  const delay = labelled('Delay (seconds)', input('delay', { type: 'number', min: 0, step: 'any', placeholder: 'none' }));
+  const delay = labelled('Delay', input('delay', { placeholder: 'none' }), 'Such as 30s or 1h30m.');
   const choices = ['', 'bytes', 'text'].map((choice) => h('option', choice));
   const sendAs = labelled('Send it as', h('select', { name: 'send_as' }, ...choices), 'This could be bytes in hexadecimal, or text.');
   const key = input('key', { placeholder: 'none', oninput: () => sendAs.toggleAttribute('hidden', !parseHex(key.value)) });
@@ -35,7 +36,7 @@ export function publisher({ name, config }) {
       const written = given('tombstone') ? 'null' : asJson(value.value, kindOf(config));
       const isJsonNull = !given('tombstone') && written.trim() === 'null';
       const rest = JSON.stringify({ ...keyFields(given('key'), given('send_as')), headers: Object.fromEntries(pairs), ...(isJsonNull && { json_null: true }) }).slice(1);
-      const ms = Math.round(Number(given('delay')) * 1_000);
+      const ms = DURATION.parse(given('delay').trim() || '0', 'Delay');
       const query = new URLSearchParams({ ...(given('partition') && { partition: given('partition') }), ...(ms && { delay_ms: String(ms) }) });
       const { partition, offset, due_ms: due } = await change('POST', `topics/${name}/publish?${query}`, `{"value":${written},${rest}`);
       return due ? `Scheduled for ${clock(due)}.` : `Stored at ${partition}:${offset}.`;

@@ -8,21 +8,23 @@ import { input, labelled, report, showWarnings } from './form.js';
 import { counted, duration } from './format.js';
 import { lagOf } from './groups.js';
 import { jobs } from './jobs.js';
+import { alterTopic } from './preview.js';
 import { deadLetters } from './redrive.js';
+import { DURATION, NUMBER } from './units.js';
 
-/** Name, label, minimum and hint of each setting. @type {[Setting, string, number, string][]} */
+/** Name, label, unit and hint of each setting. @type {[Setting, string, Unit, string][]} */
 const FIELDS = [
-  ['max_in_flight', 'Maximum jobs in flight', 0, '0: no limit.'],
-  ['max_in_flight_per_key', 'Jobs in flight per key', 0, 'For unordered queues. 0: no limit.'],
-  ['max_attempts', 'Maximum attempts', 0, 'Then a job is dead-lettered. 0: no limit.'],
-  ['ack_wait_ms', 'Visibility timeout (ms)', 1_000, 'Time to acknowledge or renew a job.'],
-  ['backoff_initial_ms', 'Initial backoff (ms)', 0, 'Delay before the first retry.'],
-  ['backoff_multiplier', 'Backoff multiplier', 1, 'Applied after each further failure.'],
-  ['backoff_max_ms', 'Maximum backoff (ms)', 0, 'Longest delay between attempts.'],
-  ['backoff_jitter_percent', 'Backoff jitter (%)', 0, 'Shortens each delay at random, by up to this much.'],
-  ['rate_limit', 'Rate limit (jobs)', 0, 'Deliveries per period. 0: no limit.'],
-  ['rate_period_ms', 'Rate period (ms)', 1, 'Deliveries are spread evenly over it.'],
-  ['dead_letter_retention_ms', 'Dead-letter retention (ms)', 0, 'For all groups that use the dead-letter topic. 0: pending ones stay forever.'],
+  ['max_in_flight', 'Maximum jobs in flight', NUMBER, '0: no limit.'],
+  ['max_in_flight_per_key', 'Jobs in flight per key', NUMBER, 'For unordered queues. 0: no limit.'],
+  ['max_attempts', 'Maximum attempts', NUMBER, 'Then a job is dead-lettered. 0: no limit.'],
+  ['ack_wait_ms', 'Visibility timeout', DURATION, 'Time to acknowledge or renew a job, such as 30s.'],
+  ['backoff_initial_ms', 'Initial backoff', DURATION, 'Delay before the first retry, such as 500ms.'],
+  ['backoff_multiplier', 'Backoff multiplier', NUMBER, 'Applied after each further failure.'],
+  ['backoff_max_ms', 'Maximum backoff', DURATION, 'Longest delay between attempts, such as 1h30m.'],
+  ['backoff_jitter_percent', 'Backoff jitter (%)', NUMBER, 'Shortens each delay at random, by up to this much.'],
+  ['rate_limit', 'Rate limit (jobs)', NUMBER, 'Deliveries per period. 0: no limit.'],
+  ['rate_period_ms', 'Rate period', DURATION, 'Such as 1s. Deliveries are spread evenly over it.'],
+  ['dead_letter_retention_ms', 'Dead-letter retention', DURATION, 'Such as 14d, for all groups that use the dead-letter topic. 0: pending ones stay forever.'],
 ];
 
 /** The causes of a blocked queue that its owner has chosen, and that are therefore not faults. */
@@ -136,19 +138,54 @@ function delivery({ paused, blocked }) {
 function settings({ path, topic, may }, work, signal) {
   // A broker of the previous release reports only some.
   const known = FIELDS.filter(([field]) => field in work);
-  const fields = known.map(([field, label, min, hint]) => labelled(label, input(field, { type: 'number', min, step: field === 'backoff_multiplier' && 'any', required: true }), hint));
+  const fields = known.map(([field, label, unit, hint]) => labelled(label, input(field, { required: true, ...(unit === NUMBER && limitsOf(field)) }), hint));
   const fair = 'fair' in work && h('div', h('label.check', input('fair', { type: 'checkbox' }), 'Keys take turns'));
 
+  /** The queue as it was last loaded. */
+  let now = work;
+
   async function load() {
-    const now = workOf(await get(path, signal, SLOW_MS), topic);
-    return { ...Object.fromEntries(known.map(([field]) => [field, String(now[field] ?? '')])), fair: now.fair ? 'on' : '' };
+    now = workOf(await get(path, signal, SLOW_MS), topic);
+    const texts = known.map(([field, , unit]) => [field, now[field] === undefined ? '' : unit.print(now[field])]);
+    return { ...Object.fromEntries(texts), fair: now.fair ? 'on' : '' };
   }
 
   /** @param {Record<string, string>} changes */
   async function save(changes) {
-    const values = Object.entries(changes).map(([field, text]) => [field, field === 'fair' ? Boolean(text) : Number(text)]);
-    return (await change('PATCH', path, { topic, ...Object.fromEntries(values) })).warnings;
+    const numbers = known.filter(([field]) => field in changes).map(([field, label, unit]) => [field, unit.parse(changes[field].trim(), label)]);
+    const values = { topic, ...Object.fromEntries(numbers), ...('fair' in changes && { fair: Boolean(changes.fair) }) };
+
+    const retention = values.dead_letter_retention_ms;
+    const isRetentionSaved = retention !== undefined && (await saveDeadLetterRetention(now, retention, signal));
+    try {
+      return (await change('PATCH', path, values)).warnings;
+    } catch (error) {
+      if (!isRetentionSaved) throw error;
+      throw new Error(`Only the dead-letter retention was saved: ${/** @type {Error} */ (error).message}`);
+    }
   }
 
   return h('div.narrow', editor(signal, { load, save, mayChange: may.manage }, h('div.fields', ...fields, fair)));
+}
+
+/** @param {Setting} field */
+const limitsOf = (field) => (field === 'backoff_multiplier' ? { type: 'number', min: 1, step: 'any' } : { type: 'number', min: 0 });
+
+/**
+ * Sets the retention of a queue's dead-letter topic after a preview. Returns false if it leaves that to the queue's own route, which
+ * creates a missing topic, and refuses to change one that has an owner.
+ * @param {Work} work
+ * @param {number} ms 0 for no limit
+ * @param {AbortSignal} signal
+ */
+async function saveDeadLetterRetention({ dead_letter_topic: topic }, ms, signal) {
+  /** @type {Topic | undefined} */
+  const described = await get(`admin/topics/${topic}`, signal, SLOW_MS).catch((error) => (error.code === 'TOPIC_NOT_FOUND' ? undefined : Promise.reject(error)));
+  if (!described || described.config.owner) return false;
+
+  const scope = `This applies to the whole topic ${topic}, so also to the dead letters of other groups.`;
+  const rule = ms ? `Dead letters will be deleted after ${DURATION.print(ms)}, even if they are pending.` : 'Pending dead letters will stay forever.';
+  const isShorter = ms > 0 && ms < (described.config.retention_ms ?? Infinity);
+  await alterTopic({ topic, settings: JSON.stringify({ retention_ms: ms || null }), about: [rule, scope], mustAsk: isShorter }, signal);
+  return true;
 }

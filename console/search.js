@@ -2,9 +2,10 @@
 
 import { button, h, put, say } from './dom.js';
 import { input, labelled, searchForm, showWarnings } from './form.js';
-import { clock, count, counted, start } from './format.js';
+import { clock, count, counted } from './format.js';
 import { members } from './json.js';
 import { keyField, keyFilter } from './key.js';
+import { onePartition, parseStart } from './position.js';
 import { preview } from './record.js';
 import { scan } from './scan.js';
 import { table } from './table.js';
@@ -19,6 +20,7 @@ const FAILURES_SHOWN_MAX = 5;
 export function search(topic, signal) {
   const place = h('div');
   let replaced = new AbortController();
+  let partitions = topic.partition_count;
 
   const comparison = h('select', { name: 'comparison' }, h('option', { value: 'key' }, 'Whole key'), h('option', { value: 'key_prefix' }, 'Key prefix'));
   const only = input('partition', { type: 'number', min: 0, placeholder: 'all' });
@@ -31,12 +33,12 @@ export function search(topic, signal) {
     labelled('Value', input('value'), 'Text or bytes that the value contains. Case-sensitive.'),
     labelled('JSON field', input('pointer', { placeholder: '/customer/id' }), 'If set, this field must equal the text.'),
     partition,
-    labelled('Start', input('from', { placeholder: 'first record' }), 'An offset or a time, such as 14:30.'),
+    labelled('Start', input('from', { placeholder: 'first record' }), 'An offset such as 2:12503, or a time such as 14:30:00.'),
   );
   const ask = searchForm(
     'Search',
     async (given) => {
-      const wanted = parse(given);
+      const wanted = parse(given, partitions);
       replaced.abort();
       replaced = new AbortController();
       put(place, results(topic, scan(topic, wanted), AbortSignal.any([signal, replaced.signal])));
@@ -46,6 +48,7 @@ export function search(topic, signal) {
 
   /** Offers the partitions that were added meanwhile. @param {Topic} seen */
   function show(seen) {
+    partitions = seen.partition_count;
     only.max = String(seen.partition_count - 1);
     partition.hidden = seen.partition_count === 1 && !only.value;
   }
@@ -53,8 +56,8 @@ export function search(topic, signal) {
   return { element: h('section.search', h('p.quiet', 'Brokers search the whole topic. A record must meet all conditions.'), ask, place), show };
 }
 
-/** Reads the form. Brokers check the condition. @param {(name: string) => string} given @returns {Search} */
-function parse(given) {
+/** Reads the form. Brokers check the condition. @param {(name: string) => string} given @param {number} partitions @returns {Search} */
+function parse(given, partitions) {
   const [key, header, from, partition] = [given('key'), given('header').trim(), given('from').trim(), given('partition')];
   const [value, pointer] = [given('value'), given('pointer').trim()];
   if (!key && !header && !value) throw new Error('Enter a key, a header condition or a value.');
@@ -65,7 +68,9 @@ function parse(given) {
   if (key) filters.push(keyFilter(key, given('comparison') === 'key_prefix'));
   if (header) filters.push(condition(header.startsWith('header:') ? header : `header:${header}`));
   if (value) filters.push(pointer ? condition(`value:${pointer}=${value}`) : valueFilter(value));
-  return { filters, from: from && start(from), partition: partition ? Number(partition) : undefined };
+
+  const start = from ? parseStart(from, partitions) : { from: '' };
+  return { filters, from: start.from, partition: onePartition(start.partition, partition) };
 }
 
 /** @param {string} text @returns {Filter} */

@@ -5,19 +5,21 @@ import { change, look, SLOW_MS } from './api.js';
 import { dialog } from './dialog.js';
 import { button, h } from './dom.js';
 import { editor } from './editor.js';
-import { form, input, labelled } from './form.js';
+import { input, labelled, report } from './form.js';
 import { indented, isJson, members } from './json.js';
+import { alterTopic, previewStep } from './preview.js';
 import { purge } from './purge.js';
+import { DURATION, NUMBER, SIZE } from './units.js';
 
-/** Name, label, and what to know of each number. */
+/** Name, label, unit and hint of each number. @type {[string, string, Unit, string][]} */
 const FIELDS = [
-  ['partitions', 'Partitions', 'Can only be increased.'],
-  ['replication_factor', 'Replication factor', 'At most one replica per broker.'],
-  ['min_isr', 'Minimum in-sync replicas', 'With fewer, publishes fail.'],
-  ['retention_ms', 'Retention time (ms)', 'Empty: unlimited.'],
-  ['retention_bytes', 'Retention per partition (bytes)', 'Empty: unlimited.'],
-  ['max_record_bytes', 'Maximum record size (bytes)', 'Empty: 1048576. At most 10485760.'],
-  ['dedup_window_ms', 'Deduplication window (ms)', 'Empty: 120000. For publishes with an idempotency key.'],
+  ['partitions', 'Partitions', NUMBER, 'Can only be increased.'],
+  ['replication_factor', 'Replication factor', NUMBER, 'At most one replica per broker.'],
+  ['min_isr', 'Minimum in-sync replicas', NUMBER, 'With fewer, publishes fail.'],
+  ['retention_ms', 'Retention time', DURATION, 'Such as 7d or 1h30m. Empty: unlimited.'],
+  ['retention_bytes', 'Retention per partition', SIZE, 'A size such as 512Mi or 20G. Empty: unlimited.'],
+  ['max_record_bytes', 'Maximum record size', SIZE, 'At most 10Mi. Empty: 1Mi.'],
+  ['dedup_window_ms', 'Deduplication window', DURATION, 'For publishes with an idempotency key. Empty: 2m.'],
 ];
 const CHECKBOXES = [
   ['keep_finished', 'Keep the records that the retention groups have finished until the retention time'],
@@ -44,7 +46,8 @@ export function settings({ name, id, config }, signal, mayManage) {
   /** @param {Record<string, string>} changes */
   async function save(changes) {
     const fields = Object.entries(changes).map(([field, text]) => `"${field}":${asJson(field, text)}`);
-    return (await change('PATCH', path, `{${fields.join(',')}}`)).warnings;
+    const about = FIELDS.filter(([field]) => field in changes).map(([field, label]) => `${label}: ${changes[field].trim() || 'not set'}`);
+    return (await alterTopic({ topic: name, settings: `{${fields.join(',')}}`, about }, signal)).warnings;
   }
 
   const owner = config.owner && h('p', `Managed by ${config.owner.name ?? config.owner.uid}, which may revert your changes.`);
@@ -53,7 +56,7 @@ export function settings({ name, id, config }, signal, mayManage) {
 }
 
 function controls() {
-  const numbers = FIELDS.map(([field, label, hint]) => labelled(label, input(field, { type: 'number', min: 1, required: !hint.startsWith('Empty') }), hint));
+  const numbers = FIELDS.map(([field, label, unit, hint]) => labelled(label, input(field, unit === NUMBER ? { type: 'number', min: 1, required: true } : {}), hint));
   const groups = labelled('Retention groups', input('retention_groups'), 'Comma-separated. A record stays beyond the retention time until all have finished it.');
   const checkboxes = CHECKBOXES.map(([field, label]) => h('label.check', input(field, { type: 'checkbox' }), label));
   const selects = CHOICES.map(([field, label, hint, choices]) => labelled(label, h('select', { name: field }, ...choices.map((choice) => h('option', choice))), hint));
@@ -72,7 +75,7 @@ function fieldValues(described) {
   /** @type {Topic} */
   const { config, partition_count: partitions } = JSON.parse(described);
   return {
-    ...Object.fromEntries(FIELDS.map(([field]) => [field, String(config[field] ?? '')])),
+    ...Object.fromEntries(FIELDS.map(([field, , unit]) => [field, config[field] ? unit.print(config[field]) : ''])),
     ...Object.fromEntries(CHECKBOXES.map(([field]) => [field, config[field] ? 'on' : ''])),
     ...Object.fromEntries(CHOICES.map(([field, , , choices]) => [field, config[field] ?? choices[0]])),
     partitions: String(partitions),
@@ -92,18 +95,25 @@ function asJson(field, text) {
   }
   if (field === 'retention_groups') return JSON.stringify(text.split(',').map((group) => group.trim()).filter(Boolean));
   if (CHECKBOXES.some(([name]) => name === field)) return String(Boolean(text));
-  return JSON.stringify(CHOICES.some(([name]) => name === field) ? text : Number(text) || null);
+
+  const [, label, unit] = FIELDS.find(([name]) => name === field) ?? [];
+  if (!label || !unit) return JSON.stringify(text);
+  if (!text.trim()) return 'null';
+
+  const number = unit.parse(text.trim(), label);
+  if (!number) throw new Error(`${label}: use more than 0, or leave the field empty.`);
+  return String(number);
 }
 
 /** @param {string} name */
 function remove(name) {
-  const made = form(
-    'Delete permanently',
-    async (given) => {
-      if (given('typed') !== name) throw new Error(`The name does not match ${name}.`);
-      await goAfter(change('DELETE', `admin/topics/${name}`), '#/topics');
-    },
-    labelled(`Type ${name} to delete it with all its records`, input('typed', { required: true })),
-  );
-  dialog(`Delete ${name}`, made);
+  const step = previewStep({
+    action: 'Delete permanently',
+    name,
+    done: (request) => goAfter(request, '#/topics'),
+    force: () => change('DELETE', `admin/topics/${name}`),
+  });
+  const failure = h('output');
+  dialog(`Delete ${name}`, h('p', 'Deletes the topic with its records, its delayed records, and the offsets and queues that groups have in it.'), failure, step.element);
+  report(failure, async () => void (await step.show({ delete_topic: { topic: name } })));
 }

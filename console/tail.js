@@ -5,7 +5,8 @@ import { every } from './api.js';
 import { button, empty, h, put, say } from './dom.js';
 import { newest, onward, STEP } from './feed.js';
 import { input, remembered, report, searchForm, showWarnings } from './form.js';
-import { count, counted, rate, start } from './format.js';
+import { count, counted, rate } from './format.js';
+import { parseStart } from './position.js';
 import { cells, visibleText, whole } from './record.js';
 
 /** People read no faster. */
@@ -26,7 +27,7 @@ export function tail(topic, signal, mayPublish) {
 
   const only = input('partition', { type: 'number', min: 0, placeholder: 'Partition', 'aria-label': 'Partition', onchange: changePartition });
   const from = input('from', { placeholder: 'From offset or time', 'aria-label': 'From offset or time', size: 17, required: true });
-  const jump = searchForm('Go', (given) => showHistory(start(given('from').trim())), from);
+  const jump = searchForm('Go', (given) => showHistory(given('from').trim()), from);
   const search = remembered(input('filter', { type: 'search', id: 'search', placeholder: 'Filter loaded records', 'aria-describedby': 'scope', oninput: draw }));
   const loaded = h('span');
   const scope = h('p.quiet', { id: 'scope', hidden: true }, 'This filter covers only the ', loaded, '. You can also ', h('a', { href: `#/topics/${name}/search` }, 'search the whole topic'), ' by key, header and value.');
@@ -80,10 +81,17 @@ export function tail(topic, signal, mayPublish) {
     describe();
   }
 
-  /** @param {string} begin */
-  async function showHistory(begin) {
+  /** @param {string} typed */
+  async function showHistory(typed) {
+    const start = parseStart(typed, topic.partition_count);
+    if (start.partition !== undefined) {
+      // The partition moves to its own field, where the user can change it.
+      [only.value, from.value, only.hidden] = [String(start.partition), start.from, false];
+      remember({ partition: only.value });
+    }
+
     pause();
-    feed = await onward(topic, only.value, begin, renewSignal());
+    feed = await onward(topic, only.value, start.from, renewSignal());
     [mode, shownMax] = ['history', Infinity];
     draw();
   }
@@ -185,7 +193,7 @@ function recordTable(topic, onopen) {
     }
     element.hidden = !shown.length;
     // The time of a record from another day has its date.
-    element.classList.toggle('dated', shown.some((record) => /^\D/.test(cells(record)[0])));
+    element.classList.toggle('dated', shown.some((record) => cells(record)[0].includes(' ')));
   }
 
   /** @param {Event} event */

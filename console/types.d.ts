@@ -53,6 +53,32 @@ type Editable = {
   mayChange: boolean;
 };
 
+/** How a field prints and parses a number. The error of `parse` names the field by its label. */
+type Unit = { print: (number: number) => string; parse: (text: string, label: string) => number };
+
+/** An offset or a time in ms since 1970, and the partition that it is limited to. */
+type Bound = { offset?: number; ms?: number; partition?: number };
+
+/** What an operation would do. `from` and `to` are a log start, or in a reset the offset that the group reads next. */
+type Preview = { summary: string[]; loses_work: boolean; topics: { topic: string; partitions: { partition: number; from: number; to: number }[] }[] };
+type Shown = { proposal: string | object; text?: string };
+
+/** An operation that is previewed before it is confirmed. */
+type Confirmable = {
+  /** What its button says. */
+  action: string;
+  /** A name that the user must type. */
+  name?: string;
+  /** What to show below the preview's sentences. */
+  details?: (preview: Preview) => Child;
+  /** Awaits the request that applies the operation, and shows its result. */
+  done: (request: Promise<any>) => Promise<void>;
+  /** Applies it without a preview. If this is set, the user can continue when the effect is unknown or keeps growing. */
+  force?: () => Promise<unknown>;
+};
+/** A change of a topic. `settings` is JSON, and `about` describes the change in the dialog. */
+type Alteration = { topic: string; settings: string; about: string[]; mustAsk?: boolean };
+
 /** What the page of one topic or group shows. */
 type Resource<T> = {
   refreshMs: number;
@@ -264,8 +290,6 @@ type Position = {
   stalled_ms?: number;
 };
 type Member = { consumer_id: string; assigned: { topic: string; partition: number }[]; expires_in_ms: number };
-/** What a reset changes. */
-type Moved = { topic: string; partition: number; before: number; next_offset: number };
 /** How a group takes single records of a topic. */
 type Work = {
   topic: string;

@@ -51,9 +51,9 @@ export function administrator(cluster) {
     await eventually('the dead letters are written', async () => !(await api('GET', `groups/${encodeURIComponent(group)}`)).work[0].dying);
   }
 
-  /** Opens a view, signed in. @param {number} broker @param {string} view */
-  async function open(broker, view, token = ticket) {
-    const page = await newPage();
+  /** Opens a view, signed in. @param {number} broker @param {string} view @param {import('playwright-core').BrowserContextOptions} [options] */
+  async function open(broker, view, token = ticket, options = {}) {
+    const page = await newPage(options);
     assert.ok((await page.request.post(`${cluster.url(broker)}/session`, { headers: { authorization: `Bearer ${token}` } })).ok());
     await page.goto(`${cluster.url(broker)}/ui/#/${view}`);
     return page;

@@ -97,9 +97,9 @@ test('a queue gets jitter and a rate limit, and shows the warnings about its set
   await api('POST', 'ack', { topic: 'texts', group_id: 'senders', retry: await take('texts', 'senders', 1), delay_ms: HOUR_MS });
   const page = await open(2, 'groups/senders/settings');
   await page.getByLabel('Backoff jitter').fill('25');
-  await page.getByLabel('Initial backoff').fill(String(HOUR_MS));
+  await page.getByLabel('Initial backoff').fill('1h');
   await page.getByLabel('Rate limit').fill('1');
-  await page.getByLabel('Rate period').fill(String(HOUR_MS));
+  await page.getByLabel('Rate period').fill('1h');
   await button(page, 'Save').click();
   await sees(page, '1 waiting job(s) keep their current delay');
   await capture(page, 'queue-warnings');
@@ -151,7 +151,7 @@ test('a job is looked up from the list or by its offset, and is cancelled after 
   const fact = (name) => page.locator(`dialog dt:text-is("${name}") + dd`);
   /** @param {number} offset */
   const find = async (offset) => {
-    await page.getByRole('spinbutton', { name: 'Offset' }).fill(String(offset));
+    await page.getByRole('textbox', { name: 'Offset' }).fill(String(offset));
     await button(page, 'Look up').click();
   };
 
@@ -315,7 +315,7 @@ test('delayed records are published, listed and cancelled', async () => {
   const page = await open(3, 'topics/reminders');
   await page.getByLabel('Value').fill(HOSTILE);
   await page.getByLabel('Key').fill(HOSTILE);
-  await page.getByLabel('Delay (seconds)').fill('3600');
+  await page.getByLabel('Delay').fill('1h');
   await button(page, 'Publish').click();
   await sees(page, 'Scheduled for');
   await capture(page, 'publish');
@@ -362,15 +362,16 @@ test('keys are looked up in a compacted topic, whatever they contain', async () 
 test('a topic gets a deduplication window, and is purged after its name is typed', async () => {
   await topic('logs', numbered(5));
   const page = await open(3, 'topics/logs/settings');
-  await page.getByLabel('Deduplication window').fill('60000');
+  await page.getByLabel('Deduplication window').fill('1m');
   await button(page, 'Save').click();
   await sees(page, 'Saved.');
   await eventually('the window is set', async () => (await api('GET', 'admin/topics/logs')).config.dedup_window_ms === 60_000);
   assert.deepEqual(await page.locator('.tabs a').allTextContents(), ['records', 'search', 'delayed', 'partitions', 'groups', 'settings']);
   await capture(page, 'topic-settings');
   await button(page, 'Purge records…').click();
-  for (const [before, name, outcome] of [['', 'log', 'The name does not match logs.'], ['last 2', 'logs', 'Use an offset or a time'], ['2001-01-01', 'logs', 0], ['2', 'logs', 2], ['', 'logs', 5]]) {
+  for (const [before, name, outcome] of [['', 'log', 'The name does not match logs.'], ['2001-01-01', 'logs', 0], ['2', 'logs', 2], ['', 'logs', 5]]) {
     await page.getByLabel('Before').fill(String(before));
+    await button(page, 'Preview').click();
     await page.getByLabel('Type logs').fill(String(name));
     await button(page, 'Purge permanently').click();
     await (typeof outcome === 'string' ? sees(page, outcome) : page.getByRole('row', { name: `0 ${outcome}`, exact: true }).waitFor());

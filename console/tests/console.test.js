@@ -168,7 +168,7 @@ test('a group is reset once it was shown what that means', async () => {
   await page.getByText('stuck: no consumer').waitFor();
   await page.getByRole('button', { name: 'Reset…' }).click();
   await page.getByRole('button', { name: 'Preview' }).click();
-  await page.getByText('2 offsets replayed').waitFor();
+  await page.getByText('Group readers gets 2 processed record(s) of read again.').waitFor();
   await page.getByRole('button', { name: 'Reset the group' }).click();
   await page.getByText('lag 3').waitFor();
 });
@@ -179,7 +179,7 @@ test('a topic is created, changed, and deleted by typing its name', async () => 
   await page.getByLabel('Name').fill('made');
   await page.getByRole('button', { name: 'Create', exact: true }).click();
   await follow(page, 'settings');
-  await page.getByLabel('Retention time (ms)').fill('60000');
+  await page.getByLabel(/^Retention time/).fill('1m');
   await page.getByRole('button', { name: 'Save' }).click();
   await page.getByText('Saved.').waitFor();
   const { config } = await (await fetch(`${cluster.url(1)}/admin/topics/made`)).json();

@@ -245,14 +245,14 @@ test('settings follow changes made elsewhere, and an entered value is saved even
   await topic('tuned', [], { retention_ms: HOUR_MS });
   await api('PATCH', 'groups/tuners', { topic: 'tuned', max_attempts: 5 });
   const forms = [
-    { path: 'admin/topics/tuned', edited: 'retention_ms', value: HOUR_MS, elsewhere: { retention_ms: 2 * HOUR_MS, index_keys: true }, checkbox: 'Index keys' },
-    { path: 'groups/tuners', edited: 'max_attempts', value: 5, elsewhere: { topic: 'tuned', max_attempts: 9, fair: true }, checkbox: 'Keys take turns' },
+    { path: 'admin/topics/tuned', edited: 'retention_ms', typed: '1h', value: HOUR_MS, elsewhere: { retention_ms: 2 * HOUR_MS, index_keys: true }, checkbox: 'Index keys' },
+    { path: 'groups/tuners', edited: 'max_attempts', typed: '5', value: 5, elsewhere: { topic: 'tuned', max_attempts: 9, fair: true }, checkbox: 'Keys take turns' },
   ];
   const pages = await openTabs(['topics/tuned/settings', 'groups/tuners/settings']);
 
-  for (const [at, { path, edited, value, elsewhere, checkbox }] of forms.entries()) {
+  for (const [at, { path, edited, typed, value, elsewhere, checkbox }] of forms.entries()) {
     const page = pages[at];
-    await page.locator(`[name="${edited}"]`).fill(String(value));
+    await page.locator(`[name="${edited}"]`).fill(typed);
     await api('PATCH', path, elsewhere);
     await page.getByRole('checkbox', { name: checkbox, checked: true }).waitFor();
     await sees(page, 'was changed elsewhere');
@@ -451,6 +451,7 @@ test('every dialog fits long names, and closes when the user leaves its page', a
   for (const [view, name] of dialogs) {
     await visit(page, view);
     await press(page, name);
+    await page.getByText('Computing the effect').waitFor({ state: 'detached' });
     assert.ok(await page.getByRole('dialog').evaluate((dialog) => dialog.scrollWidth <= dialog.clientWidth), `${name} overflows`);
     const field = page.locator('dialog input').first();
     const first = (await field.count()) ? field : button(page, 'Close');

@@ -28,8 +28,8 @@ const faults = [];
 
 export const launch = () => chromium.launch({ executablePath: process.env.CHROMIUM, args: QUIET });
 
-/** Gives a test file its browser. After each test, it closes the pages, and fails if one had a fault or showed a user's text as markup. */
-export function useBrowser() {
+/** Gives a test file its browser. After each test, it closes the pages unless `keepsPages` is set, and fails if one had a fault or showed a user's text as markup. */
+export function useBrowser({ keepsPages = false } = {}) {
   before(async () => {
     browser = await launch();
   });
@@ -37,7 +37,7 @@ export function useBrowser() {
   afterEach(async () => {
     const pages = browser.contexts().flatMap((context) => context.pages());
     const markup = await Promise.all(pages.map((page) => page.locator(':is(main, dialog) :is(img, script)').count()));
-    await closePages();
+    if (!keepsPages) await closePages();
     assert.deepEqual([faults.splice(0), markup.filter(Boolean)], [[], []]);
   });
 }
@@ -83,5 +83,5 @@ export const press = (page, name) => button(page, name).click();
 export const cell = (page, name) => page.getByRole('cell', { name, exact: true });
 /** @type {(page: Page, text: string | RegExp) => Promise<void>} */
 export const sees = (page, text) => page.getByText(text).filter({ visible: true }).first().waitFor();
-/** Returns the texts of a column's cells. @type {(page: Page, name: string) => Promise<string[]>} */
+/** Returns the texts of a column's cells. @type {(page: Page | Locator, name: string) => Promise<string[]>} */
 export const column = (page, name) => page.locator(`td[data-name="${name}"]`).allTextContents();

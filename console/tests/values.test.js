@@ -200,7 +200,7 @@ test('a queue shows its jobs, and a group is reset in one partition and then del
   await page.getByPlaceholder('all topics of this group').fill('events');
   await page.getByPlaceholder('all partitions').fill('1');
   await press(page, 'Preview');
-  await sees(page, '1 offset replayed');
+  await sees(page, 'Group audit gets 1 processed record(s) of events again.');
   await capture(page, 'reset-partition');
   await press(page, 'Reset the group');
   await sees(page, '0 members · lag 1');
