@@ -200,6 +200,8 @@ pub(super) const KINDS: &[Kind] = &[
         Waiting("workers", "jobs"), "/*/offset /*/attempts /*/minutes /*/last_error"),
     exempt("Key::Deliveries Changes::deliveries first_delivery lost_deliveries granted chosen",
         "Receipts and timeouts end with the source's workers. Their jobs are delivered again"),
+    exempt("Changes::received repeatable followers",
+        "They describe receives from the source. A copy delivers a key's jobs in order again"),
     exempt("Changes::dying",
         "A job whose dead letter is not written yet stays unfinished, and runs again"),
     exempt("Changes::skipped", "They are counters for monitoring"),
