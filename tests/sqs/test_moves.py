@@ -86,6 +86,17 @@ def test_fifo_messages_keep_their_order_on_both_routes(site: Deployment) -> None
     assert ["DestinationArn" in it for it in tasks] == [True, False]
 
 
+def test_a_dead_letter_queue_is_not_deleted_with_the_messages_that_it_has_returned(site: Deployment) -> None:
+    fail(site, "heir-of-moves", "replaced", ["precious"])
+    move(site, "replaced")
+    site.sqs.purge_queue(QueueUrl="replaced")
+    assert error_of(site.sqs.delete_queue, QueueUrl="replaced") == "ServiceUnavailable"
+
+    [message] = receive(site.sqs, "heir-of-moves", 1)
+    site.sqs.delete_message(QueueUrl="heir-of-moves", ReceiptHandle=message["ReceiptHandle"])
+    assert error_of(site.sqs.delete_queue, QueueUrl="replaced") is None
+
+
 def test_a_dead_letter_queue_gets_back_its_own_dead_letters(site: Deployment) -> None:
     fail(site, "near", "middle", ["poison"])
     site.create("far")

@@ -483,6 +483,14 @@ pub(crate) async fn delete(service: &Service, cx: &Context, name: &str) -> Servi
         return is_done.then_some(()).ok_or_else(|| contended(name));
     }
 
+    // SQS clients take these messages for moved, but their records are still here.
+    if !holds::of(service, queue.topic.id).await?.is_empty() {
+        return Err(unavailable(format!(
+            "queue {name} still stores messages that were moved back to their source queues: try \
+             again once those are deleted there"
+        )));
+    }
+
     let deletion = TopicChange::Delete { if_empty: false };
     let change = Change::topic(queue.topic.name.clone(), None, deletion).with(Extras {
         only_id: Some(queue.topic.id),
