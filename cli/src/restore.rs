@@ -379,6 +379,11 @@ impl<'a> Restore<'a> {
                     failures.add_about("import".to_owned(), Failure::from(error).hint(hint));
                     return None;
                 }
+                // The cluster may never have responded, and asking it again would take as long.
+                Err(error @ CallError::Unavailable { .. }) if targets.is_empty() => {
+                    failures.add(&topic.name, error.into());
+                    return None;
+                }
                 Err(error) if !is_among(&error, &harmless) => Err(error.into()),
                 _ => topics::create(&self.client, topic, self.args.rf, holds_dead_letters).await,
             };
