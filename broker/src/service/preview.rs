@@ -180,6 +180,7 @@ impl Survey<'_> {
         let delayed = survey_delayed(self.service, topic.id).await?;
         let mut readers = Readers::of(self.service, topic).await?;
         readers.loses_redriven_jobs = true;
+        readers.loses_held_jobs = true;
         let logs = (0..).zip(self.logs(topic).await?);
         let moves = logs.map(|(partition, log)| PartitionMove::new(partition, log.start, log.end));
 

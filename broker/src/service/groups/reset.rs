@@ -102,7 +102,9 @@ impl Plan {
     pub(in crate::service) fn require_inactive(&self) -> ServiceResult<()> {
         let members = self.description.members.iter();
         let mut assigned = members.flat_map(|member| &member.assigned);
-        match assigned.any(|(topic, _)| self.resets(*topic)) {
+        let mut queues = self.description.working_on.iter();
+        let has_jobs_in_flight = queues.any(|it| self.resets(it.topic) && it.totals().out > 0);
+        match has_jobs_in_flight || assigned.any(|(topic, _)| self.resets(*topic)) {
             true => Err(group_error(&GroupError::NotEmpty)),
             false => Ok(()),
         }

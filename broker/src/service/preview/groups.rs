@@ -24,12 +24,15 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The number of groups that are described concurrently.
 const GROUPS_AT_ONCE: usize = 16;
 
-/// The groups that read a topic, or have pending dead letters in it.
+/// The groups that read a topic, or have pending dead letters or redriven jobs in it.
 #[derive(Default)]
 pub(super) struct Readers {
     pub(super) all: Vec<GroupProgress>,
     /// Whether the queues go too. A purge keeps their redriven jobs, whose records are elsewhere.
     pub(super) loses_redriven_jobs: bool,
+    /// Whether the deletion also takes the records of other topics' redriven jobs. Retention by age
+    /// keeps those, and a purge of them is refused.
+    pub(super) loses_held_jobs: bool,
 }
 
 pub(super) struct GroupProgress {
@@ -40,6 +43,8 @@ pub(super) struct GroupProgress {
     /// One for each partition.
     pub(super) finished: Vec<Finished>,
     pub(super) redriven_jobs: u64,
+    /// The unfinished jobs that the group has redriven from this topic.
+    held_jobs: u64,
     /// The pending dead letters that the group has in this topic.
     dead_letters: u64,
     /// Where the group's failed jobs of this topic go.
@@ -99,7 +104,7 @@ impl Readers {
             let name = Some(reader.group.as_str()).filter(|name| cx.lists_group(name));
             let mut loss = GroupEffect::default();
             loss.group_id = name.unwrap_or(HIDDEN_GROUP).to_owned();
-            loss.is_queue = reader.is_queue;
+            loss.is_queue = reader.is_queue || !reader.reads;
             loss.dead_letters = reader.dead_letters.min(effect.deleted_records);
             for moved in effect.partitions.iter().filter(|_| reader.reads) {
                 let finished = &reader.finished[moved.partition as usize];
@@ -107,6 +112,9 @@ impl Readers {
             }
             if self.loses_redriven_jobs {
                 loss.lost += reader.redriven_jobs;
+            }
+            if self.loses_held_jobs {
+                loss.lost += reader.held_jobs.min(effect.deleted_records);
             }
             loss
         };
@@ -151,6 +159,9 @@ impl GroupProgress {
 
         let queues = description.working_on.iter();
         let queue = queues.clone().find(|it| it.topic == topic.id);
+        let holding = queues
+            .clone()
+            .filter(|it| it.letter_topic == Some(topic.id));
         let dead_letters = queues
             .filter(|it| destination(it, image).as_deref() == Some(topic.name.as_str()))
             .filter_map(|it| Some(it.dead_letters?.count));
@@ -160,6 +171,7 @@ impl GroupProgress {
             is_queue: queue.is_some(),
             finished,
             redriven_jobs: queue.map_or(0, |it| it.totals().redriven),
+            held_jobs: holding.map(|it| it.totals().redriven).sum(),
             dead_letters: dead_letters.sum(),
             dead_letter_topic: queue.and_then(|it| destination(it, image)),
         }

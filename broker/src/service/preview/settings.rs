@@ -48,8 +48,11 @@ impl Survey<'_> {
             return Ok(TopicEffect::new(name, topic.id, Vec::new()));
         }
 
+        let limits_size = rules[0].bytes != rules[1].bytes && rules[1].bytes.is_some();
+        let mut readers = Readers::of(self.service, &topic).await?;
+        readers.loses_held_jobs = compacts || limits_size;
         let logs = Logs {
-            readers: Readers::of(self.service, &topic).await?,
+            readers,
             offsets: self.logs(&topic).await?,
             bytes: self.sizes(&topic).await,
             topic,
@@ -62,7 +65,7 @@ impl Survey<'_> {
         let moves = moves.into_iter().collect::<ServiceResult<_>>()?;
 
         let mut effect = self.deletion(&logs.topic, moves, &logs.readers);
-        effect.is_estimate = rules[0].bytes != rules[1].bytes && rules[1].bytes.is_some();
+        effect.is_estimate = limits_size;
         effect.compacts = compacts && effect.deleted_records > 0;
         effect.moves_keys = grows && logs.offsets.iter().any(|it| !it.is_empty());
         Ok(effect)

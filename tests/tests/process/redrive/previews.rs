@@ -171,3 +171,20 @@ async fn deleting_a_topic_names_its_queues_delayed_records_and_dead_letters() {
     refused(&queue, &format!("topic delete {name}"), &shown).await;
     assert_eq!(queue.records(0).await.len(), 5);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_preview_knows_of_redriven_jobs_and_of_jobs_in_flight() {
+    let cluster = CLUSTER.get().await;
+    let queue = Queue::create(&cluster, "rf=2").await;
+    publish_keyed(&queue.topic, 0..3).await;
+    queue.fail(3).await;
+    assert_eq!(queue.redrive().await, (3, 0, 0));
+
+    let delete = format!("topic delete {}.dead", queue.topic.name);
+    refused(&queue, &delete, &["never gets 3 unfinished"]).await;
+
+    queue.take(1).await;
+    let reset = format!("group reset {} --to earliest --dry-run", queue.group);
+    let (code, output) = queue.cli(&reset).await;
+    assert!(code == 4 && output.contains("GROUP_NOT_EMPTY"), "{output}");
+}

@@ -115,8 +115,8 @@ pub(crate) async fn group_rows(
     })
 }
 
-/// Returns the groups that read a topic, or have pending dead letters in any. Returns `None` unless
-/// every coordinator has reported.
+/// Returns the groups that read a topic, or may have pending dead letters or redriven jobs in it.
+/// Returns `None` unless every coordinator has reported.
 pub(in crate::service) async fn depending_on(
     service: &Service,
     topic: TopicId,
@@ -128,7 +128,11 @@ pub(in crate::service) async fn depending_on(
     }
 
     let (mut reports, is_complete) = visible_groups(service, &SYSTEM, &image).await;
-    let depends = |it: &TopicProgress| it.topic == topic || it.dead_letters > 0;
+    let has_redrives = image.topics.get(&topic).is_some_and(|it| it.has_redrives);
+    let depends = |it: &TopicProgress| {
+        let has_jobs = it.in_flight.is_some() && it.lag != Some(0);
+        it.topic == topic || it.dead_letters > 0 || (has_redrives && has_jobs)
+    };
     reports.retain(|report| report.topics.iter().any(depends));
     Ok(is_complete.then(|| reports.into_iter().map(|it| it.group).collect()))
 }
