@@ -6,6 +6,7 @@ use crate::signals::say;
 use clap::Args;
 use pubsub_client::admin::Admin;
 use pubsub_client::transport::CallError;
+use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::preview::{Preview, Proposal};
 use serde::de::DeserializeOwned;
 use std::io::{BufRead, IsTerminal, Write};
@@ -48,7 +49,7 @@ impl Confirmation<'_> {
         args: ConfirmArgs,
         output: &OutputArgs,
     ) -> Result<Option<T>, Failure> {
-        let preview = self.preview().await.map_err(without_preview)?;
+        let preview = self.preview().await.map_err(with_way_around)?;
         if args.dry_run {
             output.print(&preview, described);
             return Ok(None);
@@ -76,15 +77,18 @@ impl Confirmation<'_> {
                 Failure::local("nothing was changed").hint("if that is intended, add --yes")
             );
         }
-        Ok(self.admin.confirm(preview, self.owner_uid).await?)
+        let confirmed = self.admin.confirm(preview, self.owner_uid).await;
+        confirmed.map_err(with_way_around)
     }
 }
 
-/// Converts the error of a preview.
-fn without_preview(error: CallError) -> Failure {
-    match error {
-        CallError::Unavailable { .. } => Failure::from(error).hint("--yes skips the preview"),
-        error => error.into(),
+/// Names `--yes` if the preview may be the obstacle. While records keep arriving, each preview of a
+/// topic's deletion is outdated.
+fn with_way_around(error: CallError) -> Failure {
+    let is_outdated = error.problem_code() == Some(ProblemCode::Conflict);
+    match is_outdated || matches!(error, CallError::Unavailable { .. }) {
+        true => Failure::from(error).hint("--yes skips the preview"),
+        false => error.into(),
     }
 }
 
