@@ -2,7 +2,7 @@
 //! described, and when a confirmation still matches it.
 
 use crate::ids::Offset;
-use crate::wire::preview::{GroupEffect, PartitionMove, Preview, Proposal, TopicEffect};
+use crate::wire::preview::{GroupEffect, OffsetMove, Preview, Proposal, TopicEffect};
 use std::ops::Range;
 
 /// The offsets that a group has finished in one partition.
@@ -72,7 +72,7 @@ fn covers(shown: &TopicEffect, now: &TopicEffect) -> bool {
 /// A group that has moved may have been reset already. Resetting it again would repeat the work that
 /// it has done since, although that is less than what was shown.
 fn is_unmoved(shown: &TopicEffect, now: &TopicEffect) -> bool {
-    let progress = |it: &PartitionMove| (it.from, it.finished_ahead);
+    let progress = |it: &OffsetMove| (it.from, it.finished_ahead);
     let before = shown.partitions.iter().map(progress);
     before.eq(now.partitions.iter().map(progress))
 }
@@ -164,7 +164,7 @@ mod tests {
 
     /// Returns the preview of a reset to offset 0 for a queue with this progress.
     fn rewind(from: u64, finished_ahead: u64) -> Preview {
-        let mut moved = PartitionMove::new(0, from, 0);
+        let mut moved = OffsetMove::new(0, from, 0);
         moved.finished_ahead = finished_ahead;
         let id = TopicId(uuid::Uuid::nil());
         let mut effect = TopicEffect::new("t".to_owned(), id, vec![moved]);

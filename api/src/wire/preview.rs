@@ -88,7 +88,7 @@ pub struct TopicEffect {
     #[cfg_attr(feature = "openapi", schema(value_type = uuid::Uuid))]
     pub topic_id: TopicId,
     /// The operation, resolved to offsets.
-    pub partitions: Vec<PartitionMove>,
+    pub partitions: Vec<OffsetMove>,
     /// The records that are deleted.
     #[serde(default)]
     pub deleted_records: u64,
@@ -114,7 +114,7 @@ pub struct TopicEffect {
 
 impl TopicEffect {
     /// Creates an effect without any counts.
-    pub fn new(topic: String, topic_id: TopicId, partitions: Vec<PartitionMove>) -> Self {
+    pub fn new(topic: String, topic_id: TopicId, partitions: Vec<OffsetMove>) -> Self {
         Self {
             topic,
             topic_id,
@@ -140,7 +140,7 @@ impl TopicEffect {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
-pub struct PartitionMove {
+pub struct OffsetMove {
     /// The partition.
     pub partition: u32,
     /// The offset before the operation.
@@ -152,7 +152,7 @@ pub struct PartitionMove {
     pub finished_ahead: u64,
 }
 
-impl PartitionMove {
+impl OffsetMove {
     /// Creates a move without finished jobs.
     pub fn new(partition: u32, from: u64, to: u64) -> Self {
         Self {

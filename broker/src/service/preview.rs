@@ -18,7 +18,7 @@ use pubsub_core::ids::{Offset, TopicName, TopicPartition};
 use pubsub_core::peer::{Change, TopicChange};
 use pubsub_core::wire::admin::TopicPatch;
 use pubsub_core::wire::error::ProblemCode;
-use pubsub_core::wire::preview::{GroupEffect, PartitionMove, Preview, Proposal, TopicEffect};
+use pubsub_core::wire::preview::{GroupEffect, OffsetMove, Preview, Proposal, TopicEffect};
 use pubsub_core::wire::purge::PurgeRequest;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -162,7 +162,7 @@ impl Survey<'_> {
                 let detail = format!("offset {to} is above the high watermark {}", log.end);
                 return Err(past_the_end(detail, partition, log.end));
             }
-            moves.push(PartitionMove::new(partition, log.start, to.max(log.start)));
+            moves.push(OffsetMove::new(partition, log.start, to.max(log.start)));
         }
 
         let bounds = Bounds::from_iter(moves.iter().map(|it| (it.partition, Some(it.to))));
@@ -182,7 +182,7 @@ impl Survey<'_> {
         readers.loses_redriven_jobs = true;
         readers.loses_held_jobs = true;
         let logs = (0..).zip(self.logs(topic).await?);
-        let moves = logs.map(|(partition, log)| PartitionMove::new(partition, log.start, log.end));
+        let moves = logs.map(|(partition, log)| OffsetMove::new(partition, log.start, log.end));
 
         let mut effect = self.deletion(topic, moves.collect(), &readers);
         effect.delayed_records = delayed.iter().map(|it| it.count).sum();
@@ -218,7 +218,7 @@ impl Survey<'_> {
                 group.lost += finished.lacking(&(log_start..place.next));
                 group.repeated += finished.count(&(place.next.max(log_start)..Offset::MAX));
 
-                let mut moved = PartitionMove::new(partition, behind(place.before), place.next);
+                let mut moved = OffsetMove::new(partition, behind(place.before), place.next);
                 moved.finished_ahead = finished.count(&(moved.from..Offset::MAX));
                 moves.push(moved);
             }
@@ -233,7 +233,7 @@ impl Survey<'_> {
     }
 
     /// Returns the effect of moving a topic's log starts.
-    fn deletion(&self, topic: &Topic, moves: Vec<PartitionMove>, readers: &Readers) -> TopicEffect {
+    fn deletion(&self, topic: &Topic, moves: Vec<OffsetMove>, readers: &Readers) -> TopicEffect {
         let mut effect = TopicEffect::new(topic.name.to_string(), topic.id, moves);
         let deleted = effect.partitions.iter().map(|it| length(&(it.from..it.to)));
         effect.deleted_records = deleted.sum();

@@ -12,7 +12,7 @@ use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::peer::request::ReplicaSizes;
 use pubsub_core::peer::{Start, TopicChange};
 use pubsub_core::retention::{Ends, Rule};
-use pubsub_core::wire::preview::{PartitionMove, TopicEffect};
+use pubsub_core::wire::preview::{OffsetMove, TopicEffect};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -78,7 +78,7 @@ impl Survey<'_> {
         partition: u32,
         [old, new]: &[Rule; 2],
         compacts: bool,
-    ) -> ServiceResult<PartitionMove> {
+    ) -> ServiceResult<OffsetMove> {
         let from = self.log_start(logs, partition, old).await?;
         let mut to = match compacts {
             true => logs.offsets[partition as usize].end,
@@ -92,7 +92,7 @@ impl Survey<'_> {
         {
             to = to.min(*shown);
         }
-        Ok(PartitionMove::new(partition, from, to.max(from)))
+        Ok(OffsetMove::new(partition, from, to.max(from)))
     }
 
     /// Returns where a log starts once a rule has been applied.
