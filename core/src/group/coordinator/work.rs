@@ -671,6 +671,10 @@ impl Work {
 
     /// Starts the timers of all queues. Called after a new coordinator has replayed its log.
     pub(super) fn begin(&mut self, now: Mono) {
+        // The replay of a deletion leaves an empty entry, which would make its group exist.
+        self.topics
+            .retain(|_, topic| topic.configured || !topic.queues.is_empty());
+
         for topic in self.topics.values_mut() {
             topic.pacer.begin(now, topic.settings.rate);
             for queue in topic.queues.values_mut() {
