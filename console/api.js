@@ -57,6 +57,9 @@ export async function look(path, signal, headers = { accept: 'application/json' 
 /** @type {(path: string, signal?: AbortSignal, withinMs?: number) => Promise<any>} */
 export const get = async (path, signal, withinMs) => (await look(path, signal, undefined, withinMs)).json();
 
+/** Has a broker parse a position, a duration or a size. @param {Record<string, string>} query */
+export const parsed = (query) => get(`ui/parse?${new URLSearchParams(query)}`);
+
 /** A broker of the previous release does not say, so everything is offered. @type {Permitted} */
 const UNKNOWN = { subject: null, administer: true, monitor: true, create: true, read: true, publish: true, manage: true };
 

@@ -1,7 +1,7 @@
 // Dialogs. Each belongs to what the page showed when it was opened, and closes with that.
 
-import { button, h, say } from './dom.js';
-import { form, report } from './form.js';
+import { button, h } from './dom.js';
+import { form } from './form.js';
 
 /** Opens a dialog; Escape closes it too. @param {string} title @param {Child[]} content */
 export function dialog(title, ...content) {
@@ -18,22 +18,6 @@ export function dialog(title, ...content) {
 export function confirmation(action, effect, work) {
   const sure = form(action, () => work().then(() => opened.close()), h('p', effect));
   const opened = dialog(action, sure);
-}
-
-/** The same, if the effect must be looked up first. @param {string} action @param {(signal: AbortSignal) => Promise<string>} findEffect @param {() => Promise<void>} work */
-export function countedConfirmation(action, findEffect, work) {
-  const [effect, failure] = [h('p', { role: 'status' }, 'Computing the effect…'), h('output')];
-  const sure = form(action, () => work().then(() => opened.close()));
-  sure.hidden = true;
-
-  const closed = new AbortController();
-  const opened = dialog(action, effect, failure, sure);
-  opened.addEventListener('close', () => closed.abort());
-
-  report(failure, async () => {
-    say(effect, await findEffect(closed.signal).finally(() => say(effect, '')));
-    sure.hidden = false;
-  });
 }
 
 /** Closes all dialogs but the one for signing in, which every view needs. */

@@ -4,12 +4,12 @@ import { describePermissions } from './access.js';
 import { goAfter } from './address.js';
 import { change, get, permitted, SLOW_MS, segment } from './api.js';
 import { healthy } from './cluster.js';
-import { countedConfirmation } from './dialog.js';
 import { button, empty, h, put, say, title } from './dom.js';
 import { reworded } from './failure.js';
 import { count, counted, duration } from './format.js';
 import { lagOf, PAUSED, REBALANCING } from './groups.js';
 import { history } from './lag.js';
+import { previewDialog } from './preview.js';
 import { openQueue, queueOf } from './queue.js';
 import { resetGroup } from './reset.js';
 import { resource } from './resource.js';
@@ -136,16 +136,10 @@ function activity({ members, work = [] }) {
 
 /** @param {string} name @param {string} path */
 function remove(name, path) {
-  /** @param {AbortSignal} signal */
-  async function findEffect(signal) {
-    /** @type {Group} */
-    const group = await get(path, signal, SLOW_MS);
-    const [lag, noun] = [lagOf(group), group.work?.length ? 'unfinished job' : 'unread record'];
-    const backlog = Number.isNaN(lag) ? `an unknown number of ${noun}s` : counted(lag, noun);
-    return `This deletes the offsets, queue settings and open jobs of ${name}, which has ${backlog}. Its topics keep their records, until retention deletes them. A consumer or worker that returns starts as a new group, so it can repeat or skip records.`;
-  }
-
-  countedConfirmation('Delete the group', findEffect, () => goAfter(change('DELETE', path), '#/groups'));
+  const about =
+    'Deletes the group’s offsets, queue settings and open jobs. Its topics keep their records. A consumer or worker that returns starts as a new group, so it can repeat or skip records.';
+  const force = () => change('DELETE', path);
+  previewDialog(`Delete ${name}`, about, { delete_group: { group: name } }, { action: 'Delete the group', force, done: (request) => goAfter(request, '#/groups') });
 }
 
 /** @param {Work} work @returns {Told} */

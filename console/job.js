@@ -6,7 +6,7 @@ import { button, h, put, say } from './dom.js';
 import { form, input, labelled } from './form.js';
 import { clock, count } from './format.js';
 import { members } from './json.js';
-import { parseOffset } from './position.js';
+import { parsePlace } from './position.js';
 import { whole } from './record.js';
 
 /** A redriven job has a partition from this one on, and its record is in the dead-letter topic. */
@@ -66,12 +66,11 @@ export function lookUpJob(queue, signal, first) {
   const partition = input('partition', { type: 'number', min: 0, value: first?.partition ?? 0, required: true });
   const ask = form(
     'Look up',
-    (given) => {
+    async (given) => {
       say(outcome, '');
-      const place = parseOffset(given('offset').trim());
-      if (!place) throw new Error('Use an offset: 12503, or 2:12503 (in partition 2).');
+      const place = await parsePlace(`offset:${given('offset').trim()}`);
       partition.value = String(place.partition ?? given('partition'));
-      return show({ partition: Number(partition.value), offset: place.offset });
+      return show({ partition: Number(partition.value), offset: Number(place.from) });
     },
     h('div.fields', labelled('Partition', partition), labelled('Offset', input('offset', { value: first?.offset, required: true }))),
   );

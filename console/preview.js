@@ -25,8 +25,17 @@ export function previewStep({ action, name, details, done, force }) {
   /** @type {Promise<unknown>} */
   let confirming = Promise.resolve();
 
+  let withdrawals = 0;
+
+  /** Returns a function that tells whether the form has stayed as it is now. */
+  function mark() {
+    const marked = withdrawals;
+    return () => marked === withdrawals;
+  }
+
   /** Removes the preview, and ignores one that is still on its way. */
   function withdraw() {
+    withdrawals += 1;
     shown = undefined;
     sure.hidden = true;
     sure.reset();
@@ -95,7 +104,21 @@ export function previewStep({ action, name, details, done, force }) {
     }
   }
 
-  return { element, show, withdraw, settled: () => confirming };
+  return { element, show, mark, withdraw, settled: () => confirming };
+}
+
+/**
+ * Opens a dialog for an operation that needs no input. It closes when the operation is done.
+ * @param {string} title
+ * @param {string} about
+ * @param {object} proposal
+ * @param {Confirmable} operation
+ */
+export function previewDialog(title, about, proposal, operation) {
+  const step = previewStep({ ...operation, done: (request) => operation.done(request).then(() => opened.close()) });
+  const failure = h('output');
+  const opened = dialog(title, h('p', about), failure, step.element);
+  report(failure, async () => void (await step.show(proposal)));
 }
 
 /** @param {Preview} preview */
@@ -105,18 +128,18 @@ function sentences({ summary, loses_work: losesWork }) {
 }
 
 /**
- * Changes a topic's settings. If that deletes anything, or if `mustAsk` is set, a dialog asks first.
+ * Changes settings. If that deletes anything, or if `mustAsk` is set, a dialog asks first.
  * @param {Alteration} alteration
  * @param {AbortSignal} signal
  * @returns {Promise<{ warnings?: string[] }>}
  */
-export function alterTopic({ topic, settings, about, mustAsk }, signal) {
+export function alter({ title, proposal, force, about, mustAsk }, signal) {
   return new Promise((resolve, reject) => {
     /** @type {HTMLDialogElement | undefined} */
     let opened;
     const step = previewStep({
       action: 'Save the change',
-      force: () => change('PATCH', `admin/topics/${topic}`, settings),
+      force,
       async done(request) {
         resolve(await request);
         opened?.close();
@@ -124,11 +147,11 @@ export function alterTopic({ topic, settings, about, mustAsk }, signal) {
     });
 
     async function begin() {
-      const found = await step.show(`{"alter_topic":{"topic":${JSON.stringify(topic)},"settings":${settings}}}`);
+      const found = await step.show(proposal);
       if (found && !found.preview.summary.length && !mustAsk) return resolve(change('POST', 'admin/confirm', found.text));
 
       signal.throwIfAborted();
-      opened = dialog(`Change ${topic}`, ...about.map((text) => h('p', text)), step.element);
+      opened = dialog(title, ...about.map((text) => h('p', text)), step.element);
       // A confirmation that is in flight still decides the outcome.
       opened.addEventListener('close', () => step.settled().then(() => reject(new Error('The change was not confirmed.'))));
     }

@@ -36,7 +36,8 @@ export function publisher({ name, config }) {
       const written = given('tombstone') ? 'null' : asJson(value.value, kindOf(config));
       const isJsonNull = !given('tombstone') && written.trim() === 'null';
       const rest = JSON.stringify({ ...keyFields(given('key'), given('send_as')), headers: Object.fromEntries(pairs), ...(isJsonNull && { json_null: true }) }).slice(1);
-      const ms = DURATION.parse(given('delay').trim() || '0', 'Delay');
+      const delay = given('delay').trim();
+      const ms = delay && (await DURATION.parse(delay, 'Delay'));
       const query = new URLSearchParams({ ...(given('partition') && { partition: given('partition') }), ...(ms && { delay_ms: String(ms) }) });
       const { partition, offset, due_ms: due } = await change('POST', `topics/${name}/publish?${query}`, `{"value":${written},${rest}`);
       return due ? `Scheduled for ${clock(due)}.` : `Stored at ${partition}:${offset}.`;

@@ -29,12 +29,16 @@ export function purge(name) {
   /** @param {(name: string) => string} given */
   async function preview(given) {
     withdraw();
+    const isCurrent = step.mark();
     const before = given('before').trim();
-    /** @type {Bound} */
-    const bound = before ? parseBound(before, given('partition')) : { partition: onePartition(undefined, given('partition')) };
+    /** @type {Place} */
+    const bound = before ? await parseBound(before, given('partition')) : { from: '', partition: onePartition(undefined, given('partition')) };
+    if (before && (bound.offset ?? bound.ms) === undefined) throw new Error('Enter an offset, a time or an age.');
+    if (!isCurrent()) return;
 
     put(understood, before && `Records before ${describeBound(bound)}:`);
-    await step.show({ purge: { topic: name, records: { partition: bound.partition, before_offset: bound.offset, before_ms: bound.ms } } });
+    const records = { partition: bound.partition, before_offset: bound.offset, before_ms: bound.ms, by_created: bound.by_created };
+    await step.show({ purge: { topic: name, records } });
   }
 
   const understood = h('p');

@@ -8,8 +8,9 @@ import { input, labelled, report, showWarnings } from './form.js';
 import { counted, duration } from './format.js';
 import { lagOf } from './groups.js';
 import { jobs } from './jobs.js';
-import { alterTopic } from './preview.js';
+import { alter } from './preview.js';
 import { deadLetters } from './redrive.js';
+import { replay } from './replay.js';
 import { DURATION, NUMBER } from './units.js';
 
 /** Name, label, unit and hint of each setting. @type {[Setting, string, Unit, string][]} */
@@ -89,7 +90,8 @@ export function openQueue(queue, group, tab, signal) {
 }
 
 /** Shows whether the queue delivers jobs, its lag total, and the warnings about its settings. @param {Queue} queue */
-function status({ path, topic, may }) {
+function status(queue) {
+  const { path, topic, may } = queue;
   const [state, lag, outcome] = [h('span', { role: 'status' }), h('span.quiet'), h('output')];
   const [stuck, dead, warnings] = [h('span.bad', { hidden: true }), h('span.warn', { hidden: true }), h('div.warnings')];
   let [paused, changedAt] = [false, 0];
@@ -124,7 +126,8 @@ function status({ path, topic, may }) {
     if (since > changedAt) draw(work);
   }
 
-  return { element: h('div', h('div.row', may.manage && toggle, state, stuck, lag, dead, outcome), warnings), show };
+  const again = may.manage && may.readJobs && button('Replay…', { onclick: () => replay(queue) });
+  return { element: h('div', h('div.row', may.manage && toggle, again, state, stuck, lag, dead, outcome), warnings), show };
 }
 
 /** Returns whether a queue delivers jobs, or else why not. @param {Work} work */
@@ -135,7 +138,7 @@ function delivery({ paused, blocked }) {
 }
 
 /** @param {Queue} queue @param {Work} work @param {AbortSignal} signal */
-function settings({ path, topic, may }, work, signal) {
+function settings({ group, path, topic, may }, work, signal) {
   // A broker of the previous release reports only some.
   const known = FIELDS.filter(([field]) => field in work);
   const fields = known.map(([field, label, unit, hint]) => labelled(label, input(field, { required: true, ...(unit === NUMBER && limitsOf(field)) }), hint));
@@ -152,17 +155,19 @@ function settings({ path, topic, may }, work, signal) {
 
   /** @param {Record<string, string>} changes */
   async function save(changes) {
-    const numbers = known.filter(([field]) => field in changes).map(([field, label, unit]) => [field, unit.parse(changes[field].trim(), label)]);
+    const changed = known.filter(([field]) => field in changes);
+    const numbers = await Promise.all(changed.map(async ([field, label, unit]) => [field, await unit.parse(changes[field].trim(), label)]));
     const values = { topic, ...Object.fromEntries(numbers), ...('fair' in changes && { fair: Boolean(changes.fair) }) };
 
-    const retention = values.dead_letter_retention_ms;
-    const isRetentionSaved = retention !== undefined && (await saveDeadLetterRetention(now, retention, signal));
-    try {
-      return (await change('PATCH', path, values)).warnings;
-    } catch (error) {
-      if (!isRetentionSaved) throw error;
-      throw new Error(`Only the dead-letter retention was saved: ${/** @type {Error} */ (error).message}`);
-    }
+    const force = () => change('PATCH', path, values);
+    const ms = values.dead_letter_retention_ms;
+    if (ms === undefined) return (await force()).warnings;
+
+    const rule = ms ? `Dead letters will be deleted after ${DURATION.print(ms)}, even if they are pending.` : 'Pending dead letters will stay forever.';
+    const about = [rule, `This applies to the whole topic ${now.dead_letter_topic}, so also to the dead letters of other groups.`];
+    const mustAsk = ms > 0 && ms < (now.dead_letter_retention_ms || Infinity);
+    const proposal = { configure_queue: { group, settings: values } };
+    return (await alter({ title: `Change ${now.dead_letter_topic}`, proposal, force, about, mustAsk }, signal)).warnings;
   }
 
   return h('div.narrow', editor(signal, { load, save, mayChange: may.manage }, h('div.fields', ...fields, fair)));
@@ -170,22 +175,3 @@ function settings({ path, topic, may }, work, signal) {
 
 /** @param {Setting} field */
 const limitsOf = (field) => (field === 'backoff_multiplier' ? { type: 'number', min: 1, step: 'any' } : { type: 'number', min: 0 });
-
-/**
- * Sets the retention of a queue's dead-letter topic after a preview. Returns false if it leaves that to the queue's own route, which
- * creates a missing topic, and refuses to change one that has an owner.
- * @param {Work} work
- * @param {number} ms 0 for no limit
- * @param {AbortSignal} signal
- */
-async function saveDeadLetterRetention({ dead_letter_topic: topic }, ms, signal) {
-  /** @type {Topic | undefined} */
-  const described = await get(`admin/topics/${topic}`, signal, SLOW_MS).catch((error) => (error.code === 'TOPIC_NOT_FOUND' ? undefined : Promise.reject(error)));
-  if (!described || described.config.owner) return false;
-
-  const scope = `This applies to the whole topic ${topic}, so also to the dead letters of other groups.`;
-  const rule = ms ? `Dead letters will be deleted after ${DURATION.print(ms)}, even if they are pending.` : 'Pending dead letters will stay forever.';
-  const isShorter = ms > 0 && ms < (described.config.retention_ms ?? Infinity);
-  await alterTopic({ topic, settings: JSON.stringify({ retention_ms: ms || null }), about: [rule, scope], mustAsk: isShorter }, signal);
-  return true;
-}

@@ -3,11 +3,9 @@
 import { dialog } from './dialog.js';
 import { h, put } from './dom.js';
 import { form, input, labelled } from './form.js';
-import { describeBound, onePartition, parseBound } from './position.js';
+import { describeBound, parseBound } from './position.js';
 import { previewStep } from './preview.js';
 import { table } from './table.js';
-
-const ENDS = ['earliest', 'beginning', 'latest', 'end'];
 
 /** @param {string} name @param {string[]} topics those that the group reads */
 export function resetGroup(name, topics) {
@@ -22,18 +20,16 @@ export function resetGroup(name, topics) {
   /** @param {(name: string) => string} given */
   async function preview(given) {
     withdraw();
-    const typed = given('to').trim();
-    const isEnd = ENDS.includes(typed);
-    /** @type {Bound} */
-    const bound = isEnd ? { partition: onePartition(undefined, given('partition')) } : parseBound(typed, given('partition'));
-    const to = isEnd ? typed : (bound.offset ?? `timestamp:${bound.ms}`);
+    const isCurrent = step.mark();
+    const bound = await parseBound(given('to').trim(), given('partition'));
+    if (!isCurrent()) return;
 
     const partitions = bound.partition === undefined ? undefined : [bound.partition];
     const topic = given('topic').trim() || (partitions && topics.length === 1 ? topics[0] : undefined);
     if (partitions && !topic) throw new Error('Enter the topic of the partition.');
 
-    put(understood, !isEnd && `A reset to ${describeBound(bound)}:`);
-    const found = await step.show({ reset: { group: name, offsets: { to, topic, partitions } } });
+    put(understood, `A reset to ${describeBound(bound)}:`);
+    const found = await step.show({ reset: { group: name, offsets: { to: bound.from, topic, partitions } } });
     if (found?.preview.topics.length === 0) {
       withdraw();
       throw new Error('Enter a topic.');

@@ -5,7 +5,7 @@ import { input, labelled, searchForm, showWarnings } from './form.js';
 import { clock, count, counted } from './format.js';
 import { members } from './json.js';
 import { keyField, keyFilter } from './key.js';
-import { onePartition, parseStart } from './position.js';
+import { onePartition, parsePlace } from './position.js';
 import { preview } from './record.js';
 import { scan } from './scan.js';
 import { table } from './table.js';
@@ -38,7 +38,7 @@ export function search(topic, signal) {
   const ask = searchForm(
     'Search',
     async (given) => {
-      const wanted = parse(given, partitions);
+      const wanted = await parse(given, partitions);
       replaced.abort();
       replaced = new AbortController();
       put(place, results(topic, scan(topic, wanted), AbortSignal.any([signal, replaced.signal])));
@@ -56,8 +56,8 @@ export function search(topic, signal) {
   return { element: h('section.search', h('p.quiet', 'Brokers search the whole topic. A record must meet all conditions.'), ask, place), show };
 }
 
-/** Reads the form. Brokers check the condition. @param {(name: string) => string} given @param {number} partitions @returns {Search} */
-function parse(given, partitions) {
+/** Reads the form. Brokers check the condition. @param {(name: string) => string} given @param {number} partitions @returns {Promise<Search>} */
+async function parse(given, partitions) {
   const [key, header, from, partition] = [given('key'), given('header').trim(), given('from').trim(), given('partition')];
   const [value, pointer] = [given('value'), given('pointer').trim()];
   if (!key && !header && !value) throw new Error('Enter a key, a header condition or a value.');
@@ -69,7 +69,8 @@ function parse(given, partitions) {
   if (header) filters.push(condition(header.startsWith('header:') ? header : `header:${header}`));
   if (value) filters.push(pointer ? condition(`value:${pointer}=${value}`) : valueFilter(value));
 
-  const start = from ? parseStart(from, partitions) : { from: '' };
+  /** @type {Place} */
+  const start = from ? await parsePlace(from, partitions) : { from: '' };
   return { filters, from: start.from, partition: onePartition(start.partition, partition) };
 }
 

@@ -2,12 +2,11 @@
 
 import { goAfter } from './address.js';
 import { change, look, SLOW_MS } from './api.js';
-import { dialog } from './dialog.js';
 import { button, h } from './dom.js';
 import { editor } from './editor.js';
-import { input, labelled, report } from './form.js';
+import { input, labelled } from './form.js';
 import { indented, isJson, members } from './json.js';
-import { alterTopic, previewStep } from './preview.js';
+import { alter, previewDialog } from './preview.js';
 import { purge } from './purge.js';
 import { DURATION, NUMBER, SIZE } from './units.js';
 
@@ -45,9 +44,11 @@ export function settings({ name, id, config }, signal, mayManage) {
 
   /** @param {Record<string, string>} changes */
   async function save(changes) {
-    const fields = Object.entries(changes).map(([field, text]) => `"${field}":${asJson(field, text)}`);
+    const fields = await Promise.all(Object.entries(changes).map(async ([field, text]) => `"${field}":${await asJson(field, text)}`));
     const about = FIELDS.filter(([field]) => field in changes).map(([field, label]) => `${label}: ${changes[field].trim() || 'not set'}`);
-    return (await alterTopic({ topic: name, settings: `{${fields.join(',')}}`, about }, signal)).warnings;
+    const body = `{${fields.join(',')}}`;
+    const proposal = `{"alter_topic":{"topic":${JSON.stringify(name)},"settings":${body}}}`;
+    return (await alter({ title: `Change ${name}`, proposal, force: () => change('PATCH', path, body), about }, signal)).warnings;
   }
 
   const owner = config.owner && h('p', `Managed by ${config.owner.name ?? config.owner.uid}, which may revert your changes.`);
@@ -88,7 +89,7 @@ function fieldValues(described) {
 }
 
 /** Returns a field's text as the JSON of its setting. @param {string} field @param {string} text */
-function asJson(field, text) {
+async function asJson(field, text) {
   if (field === 'schema') {
     if (text.trim() && !isJson(text)) throw new Error('The schema is not valid JSON.');
     return text.trim() || 'null';
@@ -100,20 +101,14 @@ function asJson(field, text) {
   if (!label || !unit) return JSON.stringify(text);
   if (!text.trim()) return 'null';
 
-  const number = unit.parse(text.trim(), label);
+  const number = await unit.parse(text.trim(), label);
   if (!number) throw new Error(`${label}: use more than 0, or leave the field empty.`);
   return String(number);
 }
 
 /** @param {string} name */
 function remove(name) {
-  const step = previewStep({
-    action: 'Delete permanently',
-    name,
-    done: (request) => goAfter(request, '#/topics'),
-    force: () => change('DELETE', `admin/topics/${name}`),
-  });
-  const failure = h('output');
-  dialog(`Delete ${name}`, h('p', 'Deletes the topic with its records, its delayed records, and the offsets and queues that groups have in it.'), failure, step.element);
-  report(failure, async () => void (await step.show({ delete_topic: { topic: name } })));
+  const about = 'Deletes the topic with its records, its delayed records, and the offsets and queues that groups have in it.';
+  const force = () => change('DELETE', `admin/topics/${name}`);
+  previewDialog(`Delete ${name}`, about, { delete_topic: { topic: name } }, { action: 'Delete permanently', name, force, done: (request) => goAfter(request, '#/topics') });
 }

@@ -6,7 +6,7 @@ import { button, empty, h, put, say } from './dom.js';
 import { newest, onward, STEP } from './feed.js';
 import { input, remembered, report, searchForm, showWarnings } from './form.js';
 import { count, counted, rate } from './format.js';
-import { parseStart } from './position.js';
+import { parsePlace } from './position.js';
 import { cells, visibleText, whole } from './record.js';
 
 /** People read no faster. */
@@ -83,7 +83,7 @@ export function tail(topic, signal, mayPublish) {
 
   /** @param {string} typed */
   async function showHistory(typed) {
-    const start = parseStart(typed, topic.partition_count);
+    const start = await parsePlace(typed, topic.partition_count);
     if (start.partition !== undefined) {
       // The partition moves to its own field, where the user can change it.
       [only.value, from.value, only.hidden] = [String(start.partition), start.from, false];

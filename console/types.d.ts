@@ -54,10 +54,10 @@ type Editable = {
 };
 
 /** How a field prints and parses a number. The error of `parse` names the field by its label. */
-type Unit = { print: (number: number) => string; parse: (text: string, label: string) => number };
+type Unit = { print: (number: number) => string; parse: (text: string, label: string) => Promise<number> };
 
-/** An offset or a time in ms since 1970, and the partition that it is limited to. */
-type Bound = { offset?: number; ms?: number; partition?: number };
+/** A position as the API's `from`, its offset or its time in ms since 1970, and the partition that it is limited to. */
+type Place = { from: string; offset?: number; ms?: number; by_created?: boolean; partition?: number };
 
 /** What an operation would do. `from` and `to` are a log start, or in a reset the offset that the group reads next. */
 type Preview = { summary: string[]; loses_work: boolean; topics: { topic: string; partitions: { partition: number; from: number; to: number }[] }[] };
@@ -76,8 +76,8 @@ type Confirmable = {
   /** Applies it without a preview. If this is set, the user can continue when the effect is unknown or keeps growing. */
   force?: () => Promise<unknown>;
 };
-/** A change of a topic. `settings` is JSON, and `about` describes the change in the dialog. */
-type Alteration = { topic: string; settings: string; about: string[]; mustAsk?: boolean };
+/** A change of settings. `about` describes it in the dialog, and `force` saves it without a preview. */
+type Alteration = { title: string; proposal: string | object; force: () => Promise<unknown>; about: string[]; mustAsk?: boolean };
 
 /** What the page of one topic or group shows. */
 type Resource<T> = {

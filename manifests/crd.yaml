@@ -86,6 +86,9 @@ spec:
                 - Adopt
                 - Never
                 type: string
+              allowLoss:
+                description: Whether a change of the retention or the cleanup policy may delete unfinished jobs or pending dead letters. Otherwise it is held. Remove this again after the change.
+                type: boolean
               cleanupPolicy:
                 default: Delete
                 description: Whether old records are only deleted by retention, or also compacted by key.
@@ -718,6 +721,9 @@ spec:
                 x-kubernetes-validations:
                 - message: use 1s to 12h
                   rule: duration(self) >= duration('1s') && duration(self) <= duration('12h')
+              allowLoss:
+                description: Whether a change may skip unfinished jobs or delete pending dead letters, as a narrower filter can. Otherwise it is held. Remove this again after the change.
+                type: boolean
               backoffInitial:
                 default: 1s
                 description: Delay after a record's first failed attempt, from 0s to 24h.

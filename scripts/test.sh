@@ -2,7 +2,7 @@
 # Runs checks in named stages, and ends with the number of tests that passed and failed.
 #
 #   test.sh          the Rust tests that need only Rust and a C compiler
-#   test.sh extra    the lints, and the tests that need other programs
+#   test.sh extra    the lints, and the tests that need other programs; further arguments select some stages of those tests
 #   test.sh all      both
 #   test.sh lint     only the lints
 #   test.sh process  only the tests that start brokers; further arguments select some by name
@@ -165,14 +165,17 @@ process_stages() {
 
 # These tests mostly wait for brokers, so the lints run beside them.
 extra_stages() {
+    local name names=("$@")
+    [ $# != 0 ] || names=(object-storage clients kafka sqs guides console examples)
     in_background lint_stages 19
-    stage object-storage process_tests 0 real "${s3_tests[@]}"
-    stage clients scripts/clients.sh
-    stage kafka scripts/kafka-compatibility.sh differential
-    stage sqs scripts/sqs.sh
-    stage guides scripts/guides.sh 'django or outbox or table'
-    stage console scripts/console.sh
-    stage examples scripts/examples.sh
+    for name in "${names[@]}"; do
+        case $name in
+        object-storage) stage "$name" process_tests 0 real "${s3_tests[@]}" ;;
+        kafka) stage "$name" scripts/kafka-compatibility.sh differential ;;
+        guides) stage "$name" scripts/guides.sh 'django or outbox or table' ;;
+        *) stage "$name" "scripts/$name.sh" ;;
+        esac
+    done
     join_background
 }
 
@@ -188,7 +191,7 @@ esac
 [ "$mode" = process ] || stage format cargo fmt --all --check
 case $mode in
 rust) build && rust_stages ;;
-extra) build && extra_stages ;;
+extra) build && extra_stages "${@:2}" ;;
 all) build && rust_stages && extra_stages ;;
 lint) lint_stages 0 ;;
 process) build && process_stages "${@:2}" ;;

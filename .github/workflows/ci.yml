@@ -17,7 +17,12 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        command: [.ci/run, tests/kind/prepare.sh && make operator]
+        command:
+          - make test
+          - make test-all EXTRA_ONLY=1
+          - make fault-matrix CELLS=.3 SHARD=1/24
+          - make kind-test QUICK=1
+          - tests/kind/prepare.sh && make operator
     env:
       PUBSUB_NODE_IMAGE: kindest/node:v1.34.0
       PUBSUB_KIND_HERMETIC: "0"

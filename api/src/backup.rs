@@ -11,7 +11,8 @@ pub use transactions::{TransactionPage, TransactionPiece, TransactionRole};
 
 use crate::ids::{ConsumerId, GroupId, Offset, Reader, TopicName};
 use crate::limits::{
-    OFFSET_METADATA_BYTES_MAX, POLL_BYTES_MAX, WORK_HELD_MAX, WORK_OPEN_MAX, WORK_REASON_BYTES_MAX,
+    OFFSET_METADATA_BYTES_MAX, POLL_BYTES_MAX, REPLAY_RANGES_MAX, REPLAYS_MAX,
+    WORK_CANCELLED_RANGES_MAX, WORK_HELD_MAX, WORK_OPEN_MAX, WORK_REASON_BYTES_MAX,
 };
 use crate::record::{Batch, BatchError};
 use crate::selector::Selector;
@@ -183,6 +184,14 @@ pub struct Progress {
     /// Jobs that have failed and will be delivered again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub retries: Vec<JobRetry>,
+    /// The jobs that were cancelled, and that no replay includes: ascending ranges, each a first offset, an exclusive end and a
+    /// length. Importing this or `replays` requires feature level 11.
+    #[serde(default, skip_serializing_if = "Marks::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<Vec<u64>>))]
+    pub cancelled: Marks,
+    /// The replays that have unfinished jobs, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replays: Vec<Replay>,
     /// The text that a Kafka client stored with the committed offset.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub metadata: String,
@@ -245,6 +254,25 @@ impl RedrivenLetters {
     }
 }
 
+/// The jobs of one partition that a replay runs again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Replay {
+    /// The value of the jobs' header `replay-id`.
+    pub id: u64,
+    /// Ascending ranges, each a first offset, an exclusive end and a length. Some of their jobs may be finished.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<Vec<u64>>))]
+    pub offsets: Marks,
+}
+
+impl Replay {
+    pub fn new(id: u64, offsets: Marks) -> Self {
+        Self { id, offsets }
+    }
+}
+
 /// A job that has failed and will be delivered again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -297,6 +325,17 @@ impl Progress {
             .is_some_and(|it| !it.unfinished.is_empty() || !self.retries.is_empty())
     }
 
+    /// Returns the ranges of finished offsets, each a first offset and an exclusive end.
+    pub fn finished(&self) -> impl Iterator<Item = (Offset, Offset)> + use<'_> {
+        let floor = u64::try_from(self.committed.saturating_add(1)).unwrap_or_default();
+        std::iter::once((0, floor)).chain(self.acknowledged.iter().copied())
+    }
+
+    /// Returns whether the entry has cancelled jobs or replays.
+    pub fn has_replay_state(&self) -> bool {
+        !self.cancelled.is_empty() || !self.replays.is_empty()
+    }
+
     /// Removes the progress that refers to offsets at or after `end`, the log end.
     #[must_use]
     pub fn before(mut self, end: Offset) -> Self {
@@ -308,6 +347,11 @@ impl Progress {
             .iter_mut()
             .for_each(|range| range.1 = range.1.min(end));
         self.retries.retain(|retry| retry.offset < end);
+        self.cancelled.cut_at(end);
+        self.replays.retain_mut(|replay| {
+            replay.offsets.cut_at(end);
+            !replay.offsets.is_empty()
+        });
         if let Some(redriven) = &mut self.redriven {
             redriven.ranges.cut_at(end);
             redriven.discarded.cut_at(end);
@@ -384,6 +428,32 @@ impl Progress {
         if self.group_id.is_none() && !(self.acknowledged.is_empty() && self.retries.is_empty()) {
             return Err(ImportError::Invalid(
                 "the fields acknowledged and retries require group_id",
+            ));
+        }
+        self.check_replay_state()
+    }
+
+    fn check_replay_state(&self) -> Result<(), ImportError> {
+        let replayed = self.replays.iter().map(|replay| &replay.offsets);
+        let ranges = replayed.clone().map(|it| it.spans().len()).sum();
+        for (what, count, most) in [
+            ("replays", self.replays.len(), REPLAYS_MAX),
+            ("replayed ranges", ranges, REPLAY_RANGES_MAX),
+            (
+                "cancelled ranges",
+                self.cancelled.spans().len(),
+                WORK_CANCELLED_RANGES_MAX,
+            ),
+        ] {
+            if count > most {
+                return Err(ImportError::TooMany { what, most });
+            }
+        }
+
+        let is_ascending = replayed.chain([&self.cancelled]).all(Marks::is_valid);
+        if self.has_replay_state() && (self.group_id.is_none() || !is_ascending) {
+            return Err(ImportError::Invalid(
+                "the fields cancelled and replays require group_id, and ascending ranges",
             ));
         }
         Ok(())

@@ -351,6 +351,14 @@ pub const WORK_RATE_PERIOD_MS_MAX: u64 = 86_400_000;
 /// undelivered jobs can be cancelled. Such a job is remembered as a range until all jobs before it
 /// are finished. The limit applies once [`WORK_SHARED_WEIGHT_MAX`] is used up.
 pub const WORK_CANCEL_RANGES_MAX: usize = 50_000;
+/// Maximum number of ranges of cancelled jobs that a work queue remembers per partition, to keep them
+/// out of replays. Beyond it, the oldest ranges are joined.
+pub const WORK_CANCELLED_RANGES_MAX: usize = 10_000;
+/// Maximum number of offset ranges in a replay, and in all unfinished replays of one partition. They
+/// must fit into one record of the coordinator's log.
+pub const REPLAY_RANGES_MAX: usize = 50_000;
+/// Maximum number of replays that a work queue remembers per partition.
+pub const REPLAYS_MAX: usize = 100;
 /// Delay before a failed dead-letter write is retried, in milliseconds.
 pub const WORK_DEAD_LETTER_RETRY_MS: u64 = 2_000;
 /// Maximum number of dead letters that one step of a redrive returns. The same limit applies to the

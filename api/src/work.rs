@@ -5,6 +5,10 @@ pub mod backoff;
 use crate::ids::Offset;
 use serde::{Deserialize, Serialize};
 
+/// The header that a job has while it is replayed. Its value is the same in every attempt, and
+/// differs between replays.
+pub const REPLAY_HEADER: &str = "replay-id";
+
 /// Why no records were delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

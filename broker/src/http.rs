@@ -50,6 +50,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::Instant;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 use tower_http::catch_panic::CatchPanicLayer;
 use tower_http::cors::{AllowOrigin, Any, CorsLayer};
@@ -67,6 +68,13 @@ struct Routers {
     serves_sqs: bool,
     routes: Router,
     probes: Router,
+}
+
+impl Api {
+    /// Does the work that SQS requests have left behind, until cancelled.
+    pub(crate) async fn run_sqs_tasks(self, cancel: CancellationToken) -> anyhow::Result<()> {
+        sqs::background::run(self.0.app.clone(), cancel).await
+    }
 }
 
 impl tower::Service<http::Request<Incoming>> for Api {

@@ -124,6 +124,7 @@ impl Doors {
             encryption.certificate = Some(certificate.current());
             tasks.spawn("certificate", |cancel| certificate.renew(cancel));
         }
+        tasks.spawn("SQS tasks", |cancel| api.clone().run_sqs_tasks(cancel));
         self.kafka.open(tasks, &kafka, &encryption);
         tasks.client_server(self.clients, api, encryption);
     }

@@ -49,12 +49,18 @@ impl Confirmation<'_> {
         args: ConfirmArgs,
         output: &OutputArgs,
     ) -> Result<Option<T>, Failure> {
-        let preview = self.preview().await.map_err(with_way_around)?;
+        let preview = self
+            .preview()
+            .await
+            .map_err(|error| self.explained(error))?;
         if args.dry_run {
             output.print(&preview, described);
             return Ok(None);
         }
-        self.apply(&preview).await.map(Some)
+        match args.yes {
+            true => Ok(Some(self.admin.confirm(&preview, self.owner_uid).await?)),
+            false => self.apply(&preview).await.map(Some),
+        }
     }
 
     pub(crate) async fn preview(&self) -> Result<Preview, CallError> {
@@ -78,17 +84,18 @@ impl Confirmation<'_> {
             );
         }
         let confirmed = self.admin.confirm(preview, self.owner_uid).await;
-        confirmed.map_err(with_way_around)
+        confirmed.map_err(|error| self.explained(error))
     }
-}
 
-/// Names `--yes` if the preview may be the obstacle. While records keep arriving, each preview of a
-/// topic's deletion is outdated.
-fn with_way_around(error: CallError) -> Failure {
-    let is_outdated = error.problem_code() == Some(ProblemCode::Conflict);
-    match is_outdated || matches!(error, CallError::Unavailable { .. }) {
-        true => Failure::from(error).hint("--yes skips the preview"),
-        false => error.into(),
+    /// Names `--yes` if the preview may be the obstacle. While records keep arriving, each preview of a
+    /// topic's deletion is outdated.
+    fn explained(&self, error: CallError) -> Failure {
+        let is_outdated = error.problem_code() == Some(ProblemCode::Conflict);
+        let is_avoidable = !matches!(self.proposal, Proposal::Replay { .. });
+        match is_avoidable && (is_outdated || matches!(error, CallError::Unavailable { .. })) {
+            true => Failure::from(error).hint("--yes skips the preview"),
+            false => error.into(),
+        }
     }
 }
 

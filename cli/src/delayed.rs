@@ -1,6 +1,6 @@
 //! `pubsub delayed`: list, count, cancel.
 
-use crate::confirm::confirmed;
+use crate::confirm::{ConfirmArgs, Confirmation};
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, shortened, table};
@@ -10,8 +10,8 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use pubsub_core::limits::DELAY_LIST_MAX;
 use pubsub_core::wire::delayed::DelayedList;
+use pubsub_core::wire::preview::Proposal;
 use serde_json::json;
-use std::io::IsTerminal;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -57,9 +57,8 @@ pub(crate) enum DelayedCommand {
         /// Cancel all pending records of the topic
         #[arg(long)]
         all: bool,
-        /// With --all, do not ask for confirmation
-        #[arg(long, short)]
-        yes: bool,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
     },
 }
 
@@ -111,36 +110,46 @@ pub(crate) async fn run(command: DelayedCommand) -> Result<(), Failure> {
             });
         }
         DelayedCommand::Cancel {
-            target:
-                Target {
-                    topic,
-                    output,
-                    connection,
-                },
+            target,
             id,
-            yes,
+            confirm,
             ..
-        } => {
-            let question = format!("cancel all delayed records of topic {topic}");
-            if id.is_none()
-                && !yes
-                && std::io::stdin().is_terminal()
-                && !confirmed(&question, &topic)?
-            {
-                return Err(Failure::local("nothing was cancelled"));
-            }
-            let admin = connection.client(TIMEOUT).await?.admin();
-            let result = match id {
-                Some(id) => admin.cancel_delayed(&topic, &id).await?,
-                None => admin.cancel_all_delayed(&topic).await?,
+        } => cancel(target, id, confirm).await?,
+    }
+    Ok(())
+}
+
+async fn cancel(target: Target, id: Option<String>, confirm: ConfirmArgs) -> Result<(), Failure> {
+    let Target {
+        topic,
+        output,
+        connection,
+    } = target;
+    let admin = &connection.client(TIMEOUT).await?.admin();
+    let result = match (confirm.skips_preview(), id) {
+        (true, Some(id)) => Some(admin.cancel_delayed(&topic, &id).await?),
+        (true, None) => Some(admin.cancel_all_delayed(&topic).await?),
+        (false, id) => {
+            let confirmation = Confirmation {
+                admin,
+                proposal: Proposal::CancelDelayed {
+                    topic: topic.clone(),
+                    id,
+                },
+                owner_uid: None,
+                question: format!("cancel these delayed records of topic {topic}"),
+                name: &topic,
             };
-            output.print(&result, |it| {
-                format!(
-                    "cancelled {} delayed record(s) of topic {topic}",
-                    it.cancelled
-                )
-            });
+            confirmation.run(confirm, &output).await?
         }
+    };
+    if let Some(result) = result {
+        output.print(&result, |it| {
+            format!(
+                "cancelled {} delayed record(s) of topic {topic}",
+                it.cancelled
+            )
+        });
     }
     Ok(())
 }

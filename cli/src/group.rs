@@ -1,9 +1,11 @@
 //! `pubsub group`: inspects and manages consumer groups and work queues.
 
+mod delete;
 mod jobs;
 mod list;
 mod pause;
 mod redrive;
+mod replay;
 mod reset;
 mod set;
 
@@ -13,6 +15,7 @@ use crate::output::{OutputArgs, or_dash, table};
 use clap::Subcommand;
 use pubsub_client::admin::Admin;
 use pubsub_client::transport::CallError;
+use pubsub_core::amount;
 use pubsub_core::ids::{GroupId, InvalidName, TopicName};
 use pubsub_core::wire::admin::{GroupAssignment, GroupPartition, GroupStatus};
 use pubsub_core::wire::error::ProblemCode;
@@ -104,6 +107,9 @@ pub(crate) enum GroupCommand {
                             pubsub group reset audit --topic events --to latest --create"
     )]
     Reset(reset::ResetArgs),
+    /// Run a work queue's finished jobs again, while its workers run
+    #[command(after_help = replay::EXAMPLES)]
+    Replay(replay::ReplayArgs),
     /// List the dead letters of a group's work queue, with their reasons
     #[command(after_help = redrive::LIST_EXAMPLES)]
     DeadLetters(redrive::DeadLettersArgs),
@@ -115,15 +121,7 @@ pub(crate) enum GroupCommand {
     Discard(redrive::DiscardArgs),
     /// Delete a group and its committed offsets; stop the group's consumers first
     #[command(after_help = "Example:\n  pubsub group delete billing")]
-    Delete {
-        /// Name of the group
-        #[arg(value_parser = group_name)]
-        group: GroupId,
-        #[command(flatten)]
-        output: OutputArgs,
-        #[command(flatten)]
-        connection: Connection,
-    },
+    Delete(delete::DeleteArgs),
 }
 
 /// Runs a `pubsub group` subcommand.
@@ -168,20 +166,11 @@ pub(crate) async fn run(command: GroupCommand) -> Result<(), Failure> {
         GroupCommand::Resume(args) => pause::run(args, false).await?,
         GroupCommand::Set(args) => set::run(args).await?,
         GroupCommand::Reset(args) => reset::run(args).await?,
+        GroupCommand::Replay(args) => replay::run(args).await?,
         GroupCommand::DeadLetters(args) => redrive::list(args).await?,
         GroupCommand::Redrive(args) => redrive::run(args).await?,
         GroupCommand::Discard(args) => redrive::discard(args).await?,
-        GroupCommand::Delete {
-            group,
-            output,
-            connection,
-        } => {
-            let admin = connection.client(RETRY_DEADLINE).await?.admin();
-            let deleted = known(&admin, admin.delete_group(group.as_str()).await).await?;
-            output.print(&deleted, |deleted| {
-                format!("deleted group {}", deleted.group_id)
-            });
-        }
+        GroupCommand::Delete(args) => delete::run(args).await?,
     }
     Ok(())
 }
@@ -252,7 +241,7 @@ fn describe(group: &GroupStatus) -> String {
         members.add_row([
             member.consumer_id.clone(),
             crate::output::list(reads),
-            format!("{} ms", member.expires_in_ms),
+            amount::duration(member.expires_in_ms),
         ]);
     }
     let members = if group.members.is_empty() {

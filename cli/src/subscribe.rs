@@ -67,7 +67,8 @@ tell whether that program has succeeded: the `work` command acknowledges each re
 You can give --from a time in three ways. A duration such as 90s, 10m, 2h or 3d means that long ago. A date or
 time looks like 2026-05-01, 2026-05-01T09:00 or 2026-05-01T09:00:00Z. A Unix timestamp is written as
 timestamp:<ms since 1970>. A time without a zone is in the local time zone, which the TZ environment variable
-sets.
+sets. A time refers to when records were appended. To use the timestamps that Kafka producers set, put
+`created:` before it, as in created:7d.
 
 Each record is printed on one line, except with --format raw. If the output goes to a pipe or a file, only the records' values are
 printed by default. With a pattern or several topics, every format names the record's topic, and a value is
@@ -89,10 +90,10 @@ pub(crate) struct SubscribeArgs {
     /// --group-id, a generated id]
     #[arg(long, value_name = "CONSUMER")]
     consumer_id: Option<String>,
-    /// Where to start: `earliest`, `latest`, an offset, a duration (10m means ten minutes ago), or a time (2026-05-01T09:00)
+    /// Where to start: `earliest`, `latest`, an offset, PARTITION:OFFSET, a duration (10m means ten minutes ago), or a time (2026-05-01T09:00)
     /// [default: after the committed offset, or at the oldest record if no offset is committed]
     #[arg(long, visible_alias = "from-offset", value_name = "WHERE", value_parser = start::place)]
-    from: Option<Start>,
+    from: Option<start::Place>,
     /// Start with the newest N records across all partitions
     #[arg(long, value_name = "N", conflicts_with_all = ["from", "group_id"], value_parser = clap::value_parser!(u32).range(1..=newest::COUNT_MAX))]
     last: Option<u32>,
@@ -189,6 +190,10 @@ impl SubscribeArgs {
         filter
     }
 
+    fn start(&self) -> Start {
+        self.from.map(|from| from.start).unwrap_or_default()
+    }
+
     /// Returns the command's result after the user has interrupted it with `missing` records left
     /// to print. The interruption is a failure only if `--max` or `--until-end` was given.
     fn interrupted(&self, missing: usize) -> Result<(), Failure> {
@@ -210,7 +215,15 @@ impl SubscribeArgs {
 /// Prints records until the requested count or end is reached, or until Ctrl-C.
 pub(crate) async fn run(mut args: SubscribeArgs) -> Result<(), Failure> {
     args.until_end |= args.until.is_some();
-    if let (Some(Start::Timestamp(from)), Some(until)) = (args.from, args.until)
+    if let Some(from) = args.from {
+        args.partition = from.partition(args.partition).map_err(Failure::usage)?;
+    }
+    if args.partition.is_some() && args.group_id.is_some() {
+        return Err(Failure::usage(
+            "a group reads all partitions, so --from cannot name one",
+        ));
+    }
+    if let (Start::Timestamp(from), Some(until)) = (args.start(), args.until)
         && until <= from
     {
         return Err(Failure::usage("--until must be later than --from"));
@@ -232,6 +245,7 @@ pub(crate) async fn run(mut args: SubscribeArgs) -> Result<(), Failure> {
     }
     let client = args.connection.lasting_client(RETRY_DEADLINE).await?;
     let client = client.with_formats(formats_for(args.format, args.formats));
+    let client = client.with_creation_times(args.from.is_some_and(|from| from.by_created));
     if is_selector {
         topics::run(&client, &args).await
     } else {
@@ -263,7 +277,7 @@ fn config_of(args: &SubscribeArgs) -> ConsumerConfig {
         group: args.group_id.clone(),
         consumer: args.consumer_id.clone(),
         partitions: args.partition.into_iter().collect(),
-        start: args.from.unwrap_or_default(),
+        start: args.start(),
         prefer_replica: args.prefer_replica.filter(|id| *id != 0),
         max_records: args.max_records,
         wait: if args.until_end {

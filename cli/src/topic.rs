@@ -12,7 +12,7 @@ use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, list, or_dash, table};
 use clap::{Args, Subcommand};
-use indicatif::{HumanBytes, HumanDuration};
+use indicatif::HumanBytes;
 use options::OptionArgs;
 use pubsub_client::admin::Guard;
 use pubsub_client::transport::{Request, segment};
@@ -443,7 +443,7 @@ async fn alter(args: AlterArgs) -> Result<(), Failure> {
         take_ownership: args.take_ownership,
     };
     let (admin, name) = (&client.admin(), checked(&args.name)?);
-    let altered = if !args.confirm.dry_run && (args.confirm.yes || !may_lose_records(&change)) {
+    let altered = if !args.confirm.dry_run && (args.confirm.yes || !change.may_lose_records()) {
         admin.patch_topic(&name, &change, &guard).await?
     } else {
         let confirmation = Confirmation {
@@ -481,17 +481,6 @@ async fn alter(args: AlterArgs) -> Result<(), Failure> {
         }
         Some(_) | None => Ok(()),
     }
-}
-
-/// Returns whether a change names a setting that can delete records, or move keys.
-fn may_lose_records(change: &TopicPatch) -> bool {
-    matches!(change.retention_ms, Some(Some(_)))
-        || matches!(change.retention_bytes, Some(Some(_)))
-        || change.retention_groups.is_some()
-        || change.keep_finished.is_some()
-        || change.compact.is_some()
-        || change.partitions.is_some()
-        || !change.kafka_settings.is_empty()
 }
 
 fn list_table(topics: &TopicList) -> String {
@@ -540,12 +529,9 @@ fn describe_with_mode(described: &DescribedTopic) -> String {
 
 fn describe(topic: &TopicDescription) -> String {
     let config = &topic.config;
-    let age = config.retention_ms.map_or("forever".to_owned(), |limit| {
-        format!(
-            "{limit} ms ({})",
-            HumanDuration(Duration::from_millis(limit))
-        )
-    });
+    let age = config
+        .retention_ms
+        .map_or("forever".to_owned(), pubsub_core::amount::duration);
     let rule = pubsub_core::retention::Rule::of(&config.clone().into());
     let age = match (rule.age_ms, rule.groups.is_empty()) {
         (Some(0), _) => "until the retention groups have finished".to_owned(),

@@ -136,11 +136,9 @@ pub(crate) fn time(text: &str) -> Result<Duration, String> {
 
 /// As [`time`], but also accepts zero, with any unit or none.
 pub(crate) fn time_or_zero(text: &str) -> Result<Duration, String> {
-    if ["0", "0ms", "0s", "0m", "0h", "0d"].contains(&text) {
-        Ok(Duration::ZERO)
-    } else {
-        time(text)
-    }
+    amount::milliseconds_or_zero(text)
+        .map(Duration::from_millis)
+        .ok_or_else(|| "use a time such as 30s or 5m".to_owned())
 }
 
 fn delay(text: &str) -> Result<Duration, String> {

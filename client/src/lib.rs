@@ -130,6 +130,15 @@ impl Client {
         Self { transport }
     }
 
+    /// Returns a client that shares this client's connections. With `true`, the `Start::Timestamp` of
+    /// its consumers refers to the timestamps that Kafka producers set, not to the time of the append.
+    #[must_use]
+    pub fn with_creation_times(&self, by_created: bool) -> Self {
+        let mut transport = self.transport.clone();
+        transport.by_created = by_created;
+        Self { transport }
+    }
+
     /// Returns the transport that sends the requests.
     pub fn transport(&self) -> &Transport {
         &self.transport

@@ -33,9 +33,11 @@ impl Admin {
         preview: &Preview,
         owner_uid: Option<&str>,
     ) -> Result<T, CallError> {
-        // A repeated deletion would be harmless, but report that the topic does not exist.
+        // A repeated deletion would be harmless, but report that the topic or the group does not exist.
         let effect = match preview.proposal {
-            Proposal::DeleteTopic { .. } => Effect::Once,
+            Proposal::DeleteTopic { .. }
+            | Proposal::DeleteGroup { .. }
+            | Proposal::CancelDelayed { id: Some(_), .. } => Effect::Once,
             _ => Effect::Repeatable,
         };
         let request = self.change(Method::POST, "/admin/confirm").json(preview);

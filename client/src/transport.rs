@@ -213,6 +213,8 @@ pub struct Transport {
     told: Arc<Told>,
     /// The formats in which reads request records.
     pub(crate) formats: Formats,
+    /// Whether a consumer's start time refers to the timestamps that producers set.
+    pub(crate) by_created: bool,
 }
 
 /// One transport's own list of brokers. The list is updated from the address list in `Cluster`,
@@ -278,6 +280,7 @@ impl Transport {
             }),
             told: Arc::default(),
             formats: Formats::default(),
+            by_created: false,
         })
     }
 

@@ -47,7 +47,7 @@ test('a purge before 2:103 deletes only in partition 2, and only what it has sho
   await press(page, 'Purge records…');
 
   await attempt(page, ['Before', '2:30', 'Preview'], '2:30 could be a time or an offset');
-  await attempt(page, ['Before', '2099-01-01', 'Preview'], 'is in the future');
+  await attempt(page, ['Before', '2099-01-01', 'Preview'], 'in the future');
   await attempt(page, ['Before', '2:103', 'Preview'], 'Topic orders loses 103 record(s).');
   await sees(page, 'Group billing never gets 3 unread record(s) of orders.');
   await capture(page, 'preview-purge');
@@ -98,50 +98,15 @@ test('a listed offset or time can be typed wherever a position is taken', async 
   assert.deepEqual([await column(page.getByRole('dialog'), 'Partition'), await column(page, 'New next offset')], [['2'], ['7']]);
 });
 
-test('times are parsed strictly, in the zone that they name or else in the browser’s', async () => {
-  const page = await show('access');
-  await page.clock.setFixedTime('2026-12-01T23:30:00Z');
-  const expected = {
-    '2026-05-01': '2026-04-30T22:00:00.000Z',
-    '2026-05-01 14:30': '2026-05-01T12:30:00.000Z',
-    '2026-05-01T14:30:05.123456Z': '2026-05-01T14:30:05.123Z',
-    '2026-05-01 14:30:05 UTC': '2026-05-01T14:30:05.000Z',
-    '2026-05-01 14:30:05.5-03:30': '2026-05-01T18:00:05.500Z',
-    '2026-10-25 02:30+01:00': '2026-10-25T01:30:00.000Z',
-    '00:10:00': '2026-12-01T23:10:00.000Z',
-    '23:10:00Z': '2026-12-01T23:10:00.000Z',
-    '1h30m': '2026-12-01T22:00:00.000Z',
-    'timestamp:1777645800000': '2026-05-01T14:30:00.000Z',
-    '2:12,503': '2:12503',
-    '14:30': /could be a time or an offset/,
-    '23:10:00': /in the future/,
-    '2026-02-30': /does not exist/,
-    '2026-05-01 24:00': /does not exist/,
-    '2026-03-29 02:30': /does not exist/,
-    '2026-10-25 02:30': /occurs twice/,
-    '9007199254740993': /too large/,
-    ...Object.fromEntries(['2026-05-01 14:30 CST', '05/01/2026', '2:30 pm', '2:125:03', '-5', '1.5h'].map((text) => [text, /^Use an offset or a time/])),
-  };
+test('a time is in the zone that it names, or else in the browser’s', async () => {
+  await topic('zoned', numbered(1));
+  const page = await show('topics/zoned/settings');
+  await press(page, 'Purge records…');
 
-  /** Runs in the page. @param {string[]} texts */
-  async function parseAll(texts) {
-    const { parseBound } = await import(new URL('position.js', location.href).href);
-    return texts.map((text) => {
-      try {
-        const { ms, partition, offset } = parseBound(text, '');
-        return ms ? new Date(ms).toISOString() : `${partition}:${offset}`;
-      } catch (error) {
-        return /** @type {Error} */ (error).message;
-      }
-    });
-  }
-
-  const parsed = await page.evaluate(parseAll, Object.keys(expected));
-  await page.clock.setSystemTime(Date.now());
-  for (const [at, [text, result]] of Object.entries(expected).entries()) {
-    if (typeof result === 'string') assert.equal(parsed[at], result, text);
-    else assert.match(parsed[at], result, text);
-  }
+  await attempt(page, ['Before', '2025-05-01 14:30', 'Preview'], 'Records before 2025-05-01 14:30:00+02:00, by the time of the append:');
+  await attempt(page, ['Before', 'created:2025-05-01 14:30 UTC', 'Preview'], 'Records before 2025-05-01 16:30:00+02:00, by the time of creation:');
+  await attempt(page, ['Before', '2025-10-26 02:30', 'Preview'], 'occurs twice');
+  await attempt(page, ['Before', 'latest', 'Preview'], 'Enter an offset, a time or an age.');
 });
 
 test('a topic’s durations need units, and a retention that deletes records asks first', async () => {
@@ -225,8 +190,25 @@ test('a queue’s reset names the finished jobs that run again', async () => {
 
   await press(page, 'Close');
   await press(page, 'Delete…');
-  await sees(page, /workers, which has \d+ unfinished job/);
+  await sees(page, 'Queue workers never gets 1 unfinished job(s) of tasks.');
   await capture(page, 'preview-delete-group');
+});
+
+test('a replay runs the finished jobs again, and leaves a cancelled one alone', async () => {
+  await topic('invoices', numbered(5));
+  await api('PATCH', 'groups/printers', { topic: 'invoices' });
+  await api('POST', 'groups/printers/cancel', { topic: 'invoices', jobs: [{ partition: 0, offset: 2 }] });
+  await api('POST', 'ack', { topic: 'invoices', group_id: 'printers', done: await take('invoices', 'printers', 4) });
+  const page = await show('groups/printers');
+  await press(page, 'Replay…');
+
+  await attempt(page, ['From', '1', 'Preview'], 'Queue printers gets 3 finished job(s) of invoices again.');
+  await sees(page, '1 cancelled job(s) stay cancelled.');
+  await capture(page, 'preview-replay');
+  await press(page, 'Replay the jobs');
+  await sees(page, 'Replaying 3 jobs');
+  const { records } = await api('POST', 'take', { topic: 'invoices', group_id: 'printers', max_records: 5, timeout_ms: 5_000 });
+  assert.deepEqual(records.map((/** @type {{ offset: number }} */ job) => job.offset), [1, 3, 4]);
 });
 
 test('a reset to latest skips only what it has shown, and is previewed again if the group has moved', async () => {
@@ -260,13 +242,13 @@ test('cancelling one delayed record counts all records of its request', async ()
   await cell(page, 'alone').waitFor();
 
   await button(page, 'Cancel…').nth(1).click();
-  await sees(page, '1,000 records will be discarded');
+  await sees(page, 'Topic reminders loses 1000 delayed record(s).');
   await capture(page, 'preview-cancel');
   await press(page, 'Cancel delivery');
   await sees(page, '1,000 records cancelled.');
 
   await press(page, 'Cancel all…');
-  await sees(page, '3 pending records of reminders will be discarded');
+  await sees(page, 'Topic reminders loses 3 delayed record(s).');
 });
 
 test('deleting a topic names what goes with it and what stays, and is possible while records arrive', async () => {

@@ -1,8 +1,25 @@
-//! Parses human-readable durations and sizes.
+//! Durations and sizes as people type and read them.
+
+/// The units of durations, largest first, with their milliseconds.
+const TIME_UNITS: [(&str, u64); 5] = [
+    ("d", 86_400_000),
+    ("h", 3_600_000),
+    ("m", 60_000),
+    ("s", 1_000),
+    ("ms", 1),
+];
 
 /// Parses a duration such as `168h`, `7d` or `1h30m` into milliseconds. Returns `None` if it is
 /// invalid, zero or too large.
 pub fn milliseconds(text: &str) -> Option<u64> {
+    milliseconds_or_zero(text).filter(|ms| *ms > 0)
+}
+
+/// Like [`milliseconds`], but accepts zero, which alone needs no unit.
+pub fn milliseconds_or_zero(text: &str) -> Option<u64> {
+    if text == "0" {
+        return Some(0);
+    }
     let mut total: u64 = 0;
     let mut rest = text;
     while !rest.is_empty() {
@@ -12,18 +29,28 @@ pub fn milliseconds(text: &str) -> Option<u64> {
         let unit_end = rest
             .find(|c: char| c.is_ascii_digit())
             .unwrap_or(rest.len());
-        let unit: u64 = match &rest[..unit_end] {
-            "d" => 86_400_000,
-            "h" => 3_600_000,
-            "m" => 60_000,
-            "s" => 1_000,
-            "ms" => 1,
-            _ => return None,
-        };
+        let (_, unit) = TIME_UNITS
+            .into_iter()
+            .find(|(name, _)| *name == &rest[..unit_end])?;
         rest = &rest[unit_end..];
         total = total.checked_add(number.checked_mul(unit)?)?;
     }
-    (total > 0).then_some(total)
+    (!text.is_empty()).then_some(total)
+}
+
+/// Formats a duration exactly, such as `1h30m`.
+pub fn duration(mut ms: u64) -> String {
+    if ms == 0 {
+        return "0s".to_owned();
+    }
+    let mut text = String::new();
+    for (name, unit) in TIME_UNITS {
+        if ms >= unit {
+            text += &format!("{}{name}", ms / unit);
+        }
+        ms %= unit;
+    }
+    text
 }
 
 /// Parses a size such as `1048576`, `512Ki` or `20M` into bytes. Returns `None` if it is invalid,
@@ -70,6 +97,14 @@ mod tests {
             ("18446744073709551615d", None),
         ] {
             assert_eq!(milliseconds(text), ms, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_printed_duration_can_be_typed_back() {
+        assert_eq!(duration(5_400_001), "1h30m1ms");
+        for ms in [0, 1, 90_000, 604_800_000, u64::MAX] {
+            assert_eq!(milliseconds_or_zero(&duration(ms)), Some(ms));
         }
     }
 

@@ -38,7 +38,7 @@ use crate::limits::{
 use crate::record::{FRAME_BYTES, Record};
 use crate::wire::admin::Partitioner;
 use growth::Surveys;
-use listing::Summary;
+use listing::{Selection, Summary};
 use log::Log;
 pub use pending::Pending;
 use pending::{Held, UNKEYED, short_id};
@@ -289,16 +289,15 @@ impl Delays {
             .filter(|lane| lane.claimed.contains(&held.place()))
     }
 
-    /// Determines which pending records the cancellation requests affect. Each request covers
-    /// either the records with one id, or all records of a topic. Returns the offsets to append as
-    /// [`records::done`], and the result of each request. The results are valid only once that
-    /// append is committed.
-    pub fn cancel(&self, requests: &[(TopicId, Option<Uuid>)]) -> (Vec<Offset>, Vec<Cancelled>) {
+    /// Determines which pending records the cancellation requests affect. Returns the offsets to
+    /// append as [`records::done`], and the result of each request. The results are valid only once
+    /// that append is committed.
+    pub fn cancel(&self, requests: &[(TopicId, Selection)]) -> (Vec<Offset>, Vec<Cancelled>) {
         let mut offsets = BTreeSet::new();
-        let results = requests.iter().map(|(topic, id)| {
+        let results = requests.iter().map(|(topic, selection)| {
             let mut result = Cancelled::default();
             let before = offsets.len();
-            for (offset, held) in self.pending.matching(*topic, *id) {
+            for (offset, held) in self.pending.matching(*topic, *selection) {
                 if offsets.len() - before == DELAY_CANCEL_MAX {
                     result.more = true;
                     break;

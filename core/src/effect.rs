@@ -3,6 +3,7 @@
 
 use crate::ids::Offset;
 use crate::wire::preview::{GroupEffect, OffsetMove, Preview, Proposal, TopicEffect};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// The offsets that a group has finished in one partition.
@@ -38,24 +39,35 @@ pub fn length(range: &Range<Offset>) -> u64 {
 /// Returns whether an operation may be applied for someone who was `shown` one effect, and would get
 /// another one `now`. Work that was finished in between makes the effect smaller, which is harmless.
 pub fn is_confirmed(shown: &Preview, now: &Preview) -> bool {
-    let is_reset = matches!(now.proposal, Proposal::Reset { .. });
-    let mut pairs = shown.topics.iter().zip(&now.topics);
-    shown.topics.len() == now.topics.len()
-        && pairs.all(|(shown, now)| {
-            covers(shown, now) && (!is_reset || is_unmoved(shown, now) || now.groups.is_empty())
+    let moves_group = matches!(
+        now.proposal,
+        Proposal::Reset { .. } | Proposal::DeleteGroup { .. }
+    );
+    // A setting goes on deleting the records that nobody needs, so their number may grow.
+    let is_lasting = matches!(
+        now.proposal,
+        Proposal::AlterTopic { .. } | Proposal::ConfigureQueue { .. }
+    );
+
+    let by_id = BTreeMap::from_iter(shown.topics.iter().map(|it| (it.topic_id, it)));
+    now.topics.iter().all(|now| {
+        by_id.get(&now.topic_id).is_some_and(|shown| {
+            covers(shown, now)
+                && (is_lasting || now.deleted_records <= shown.deleted_records)
+                && (!moves_group || is_unmoved(shown, now) || now.groups.is_empty())
         })
+    })
 }
 
 fn covers(shown: &TopicEffect, now: &TopicEffect) -> bool {
-    let partitions = |of: &TopicEffect| Vec::from_iter(of.partitions.iter().map(|it| it.partition));
+    let partitions =
+        |of: &TopicEffect| BTreeSet::from_iter(of.partitions.iter().map(|it| it.partition));
     let counts = |of: &TopicEffect| {
         let sum = |count: fn(&GroupEffect) -> u64| {
             of.groups.iter().map(count).fold(0, u64::saturating_add)
         };
         [
-            of.deleted_records,
             of.delayed_records,
-            of.compacts.into(),
             of.moves_keys.into(),
             sum(|it| it.lost),
             sum(|it| it.repeated),
@@ -64,9 +76,7 @@ fn covers(shown: &TopicEffect, now: &TopicEffect) -> bool {
     };
 
     let mut counts = counts(shown).into_iter().zip(counts(now));
-    shown.topic_id == now.topic_id
-        && partitions(shown) == partitions(now)
-        && counts.all(|(shown, now)| now <= shown)
+    partitions(now).is_subset(&partitions(shown)) && counts.all(|(shown, now)| now <= shown)
 }
 
 /// A group that has moved may have been reset already. Resetting it again would repeat the work that
@@ -80,7 +90,7 @@ fn is_unmoved(shown: &TopicEffect, now: &TopicEffect) -> bool {
 /// Describes the effect on a topic, in one sentence for each kind of loss.
 pub fn sentences(effect: &TopicEffect) -> Vec<String> {
     let topic = &effect.topic;
-    let about = match (effect.compacts, effect.is_estimate) {
+    let about = match (effect.is_upper_bound, effect.is_estimate) {
         (true, _) => "up to ",
         (false, true) => "about ",
         (false, false) => "",
@@ -98,6 +108,7 @@ pub fn sentences(effect: &TopicEffect) -> Vec<String> {
         format!("Topic {topic} loses {delayed} delayed record(s)."),
     );
 
+    let is_replay = !effect.replayed.is_empty();
     for group in &effect.groups {
         let GroupEffect {
             group_id,
@@ -107,6 +118,7 @@ pub fn sentences(effect: &TopicEffect) -> Vec<String> {
             ..
         } = group;
         let (subject, open, done) = match group.is_queue {
+            true if is_replay => ("Queue", "unfinished job(s)", "finished job(s)"),
             true => ("Queue", "unfinished job(s)", "finished or cancelled job(s)"),
             false => ("Group", "unread record(s)", "processed record(s)"),
         };
@@ -126,6 +138,12 @@ pub fn sentences(effect: &TopicEffect) -> Vec<String> {
             ),
         );
     }
+
+    let cancelled = effect.cancelled_jobs;
+    add(
+        cancelled,
+        format!("{cancelled} cancelled job(s) stay cancelled."),
+    );
 
     if effect.compacts {
         all.push("Compaction removes a record once a newer one has the same key.".to_owned());

@@ -371,6 +371,11 @@ pub enum GroupReply {
         /// `None` if nothing was cancelled, because the queue cannot remember that many jobs.
         outcome: Option<Cancellation>,
     },
+    /// The response to [`JobOperation::Replay`].
+    Replayed {
+        /// `None` if nothing was replayed, because the queue has too many unfinished replays.
+        jobs: Option<u64>,
+    },
     /// The response to `Leave`, `Delete`, `Reset`, `Configure`, `Purged`, `EndOffsets` and a
     /// successful `Import`.
     Done,

@@ -17,6 +17,7 @@ pub mod delay;
 pub mod describe;
 pub mod effect;
 pub mod feature;
+pub mod grammar;
 pub mod group;
 pub mod health;
 pub mod invariants;

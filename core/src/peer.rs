@@ -140,6 +140,9 @@ pub enum Start {
     /// At the first record with this timestamp or a later one, in milliseconds since the Unix
     /// epoch.
     Timestamp(i64),
+    /// Like `Timestamp`, but by the timestamps that Kafka's clients see, which can be a producer's.
+    /// Requires `Feature::Release0_6`.
+    Created(i64),
 }
 
 impl fmt::Display for Start {
@@ -149,6 +152,7 @@ impl fmt::Display for Start {
             Self::Earliest => f.write_str("earliest"),
             Self::Latest => f.write_str("latest"),
             Self::Timestamp(ms) => write!(f, "timestamp:{ms}"),
+            Self::Created(ms) => write!(f, "created:timestamp:{ms}"),
         }
     }
 }

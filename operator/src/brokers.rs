@@ -9,6 +9,7 @@
 //! Without this cache, the reconciliation of each topic would wait separately for unresponsive
 //! brokers.
 
+pub(crate) mod preview;
 pub mod work;
 
 use crate::crd::GroupsStatus;

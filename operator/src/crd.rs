@@ -165,6 +165,9 @@ pub struct TopicSpec {
     /// Whether an out-of-sync replica may become leader when no in-sync replica is available. This restores availability, but loses acknowledged records.
     #[serde(default)]
     pub unclean_election: bool,
+    /// Whether a change of the retention or the cleanup policy may delete unfinished jobs or pending dead letters. Otherwise it is held. Remove this again after the change.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_loss: bool,
     /// What to do if the topic exists and no Topic owns it: adopt it if it matches the spec, adopt and update it, or leave it unchanged. Outside the operator's namespace, adoption needs the consent of the previous owner or an administrator.
     #[serde(default)]
     pub adoption_policy: AdoptionPolicy,

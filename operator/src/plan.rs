@@ -136,6 +136,8 @@ pub enum Obstacle {
     ReadOnly,
     /// A promotion may have removed a retention limit, to keep unread records.
     RetentionSuspended,
+    /// The change would delete unfinished jobs, and the spec does not allow that.
+    WouldLoseJobs,
 }
 
 /// Why a topic is changed.

@@ -18,23 +18,26 @@ mod selected;
 mod status;
 
 use crate::brokers::Brokers;
+use crate::brokers::preview::{Guarded, HELD, WOULD_LOSE_JOBS};
 use crate::controller::objects::Key;
 use crate::controller::watch::{Seen, Watch};
 use crate::crd::subscription::{Subscription, SubscriptionStatus};
 use crate::queue::{jittered, next_poll};
-use crate::reconcile::kubernetes::apply_status_if_unchanged;
+use crate::reconcile::kubernetes::{apply_status_if_unchanged, publish};
 use crate::reconcile::{Context, Subscribers};
 use crate::tenancy::{NOT_A_TENANT, Tenancy};
 use earlier::{Earlier, lags_by_less_than_all};
 use futures::StreamExt;
 use jiff::Timestamp;
-use kube::Api;
+use kube::runtime::events::EventType;
+use kube::{Api, Resource};
 use names::Known;
 use plan::{Firsts, Wanted};
 use pubsub_client::retry::RetryPolicy;
 use pubsub_client::transport::CallError;
 use pubsub_core::wire::admin::GroupStatus;
-use pubsub_core::wire::work::{BeginAt, WorkSettings};
+use pubsub_core::wire::preview::Proposal;
+use pubsub_core::wire::work::{BeginAt, WorkSettings, WorkStatus};
 use status::QueueState;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -260,7 +263,7 @@ async fn reconcile_one(
 ) -> (Key, Entry, bool) {
     let reconcile_all = async {
         let outcome = match planned {
-            Ok(wanted) => bring(&context.brokers, wanted)
+            Ok(wanted) => bring(&context, &entry.object, wanted)
                 .await
                 .unwrap_or_else(|error| {
                     debug!(subscription = %key, %error, "brokers did not apply the request");
@@ -352,8 +355,44 @@ async fn has_finished_jobs(
     Ok(false)
 }
 
+/// Changes a group's settings, and reports the effect in an Event. Returns `None` if the change is held.
+async fn configure(
+    (context, object): (&Context, &Subscription),
+    wanted: &Wanted,
+    settings: &WorkSettings,
+    before: Option<&GroupStatus>,
+) -> Result<Option<WorkStatus>, CallError> {
+    let (brokers, group) = (&context.brokers, &wanted.group.name);
+    let apply = brokers.configure(group, settings);
+    if !plan::narrows(settings, before) {
+        return apply.await.map(Some);
+    }
+
+    let proposal = Proposal::ConfigureQueue {
+        group: group.clone(),
+        settings: Box::new(settings.clone()),
+    };
+    let (work, type_, reason, effect) = match brokers
+        .guarded(&proposal, None, object.spec.allow_loss, apply)
+        .await?
+    {
+        Guarded::Applied(work, effect) => (Some(work), EventType::Normal, "Effect", effect),
+        Guarded::Held(effect) => (None, EventType::Warning, WOULD_LOSE_JOBS, effect),
+    };
+    if !effect.is_empty() {
+        publish(context, &object.object_ref(&()), type_, reason, &effect).await;
+    }
+    Ok(work)
+}
+
 /// Applies the declared settings to a group if they differ, and returns the group's progress.
-async fn bring(brokers: &Brokers, mut wanted: Wanted) -> Result<QueueState, CallError> {
+async fn bring(
+    context: &Context,
+    object: &Subscription,
+    mut wanted: Wanted,
+) -> Result<QueueState, CallError> {
+    let brokers = &context.brokers;
+    let held = Ok(QueueState::Refused(WOULD_LOSE_JOBS, HELD.to_owned()));
     let (mut group, namesakes) = settle_group(brokers, &mut wanted).await?;
     if let Some(selected) = &wanted.selected {
         let settings = &wanted.settings;
@@ -366,7 +405,12 @@ async fn bring(brokers: &Brokers, mut wanted: Wanted) -> Result<QueueState, Call
                 start.defaults_only = true;
                 brokers.configure(&wanted.group.name, &start).await?;
             }
-            brokers.configure(&wanted.group.name, settings).await?;
+            if configure((context, object), &wanted, settings, group.as_ref())
+                .await?
+                .is_none()
+            {
+                return held;
+            }
             info!(
                 group = wanted.group.name,
                 topics = settings.topic,
@@ -384,9 +428,12 @@ async fn bring(brokers: &Brokers, mut wanted: Wanted) -> Result<QueueState, Call
     let mut work = match wanted.met_by(group.as_ref()) {
         Some(work) => work,
         None => {
-            let work = brokers
-                .configure(&wanted.group.name, &wanted.request(group.as_ref()))
-                .await?;
+            let request = wanted.request(group.as_ref());
+            let Some(work) =
+                configure((context, object), &wanted, &request, group.as_ref()).await?
+            else {
+                return held;
+            };
             info!(
                 group = wanted.group.name,
                 topic = work.topic,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from contextlib import closing
 
 from cluster import eventually
@@ -9,7 +10,6 @@ from deployment import (
     Deployment,
     arn_of,
     bodies,
-    connect,
     error_of,
     receive,
     redrive_policy,
@@ -31,14 +31,14 @@ def fail(site: Deployment, source: str, failed: str, messages: list[str]) -> Non
     eventually("they have failed", lambda: site.counts(failed)[0] == waiting + len(messages) or None)
 
 
-def ended(sqs, queue: str) -> dict:
+def ended(sqs, queue: str, seconds: float = 60) -> dict:
     """Wait for the end of a queue's latest task, and return that task."""
 
     def latest() -> dict | None:
         [task] = sqs.list_message_move_tasks(SourceArn=arn_of(queue))["Results"]
         return None if task["Status"] in ("RUNNING", "CANCELLING") else task
 
-    return eventually("the task ends", latest)
+    return eventually("the task ends", latest, seconds)
 
 
 def move(site: Deployment, queue: str, **options: object) -> dict:
@@ -86,15 +86,21 @@ def test_fifo_messages_keep_their_order_on_both_routes(site: Deployment) -> None
     assert ["DestinationArn" in it for it in tasks] == [True, False]
 
 
-def test_a_dead_letter_queue_is_not_deleted_with_the_messages_that_it_has_returned(site: Deployment) -> None:
+def test_deleting_a_dead_letter_queue_keeps_the_messages_that_it_has_returned(site: Deployment) -> None:
     fail(site, "heir-of-moves", "replaced", ["precious"])
     move(site, "replaced")
-    site.sqs.purge_queue(QueueUrl="replaced")
-    assert error_of(site.sqs.delete_queue, QueueUrl="replaced") == "ServiceUnavailable"
+    site.sqs.send_message(QueueUrl="replaced", MessageBody="unwanted")
+    site.sqs.delete_queue(QueueUrl="replaced")
+    assert error_of(site.sqs.get_queue_url, QueueName="replaced") == "AWS.SimpleQueueService.NonExistentQueue"
+
+    site.create("replaced", VisibilityTimeout=7)
+    assert site.counts("replaced") == [0, 0, 0]
+    site.sqs.delete_queue(QueueUrl="replaced")
 
     [message] = receive(site.sqs, "heir-of-moves", 1)
+    assert message["Body"] == "precious"
     site.sqs.delete_message(QueueUrl="heir-of-moves", ReceiptHandle=message["ReceiptHandle"])
-    assert error_of(site.sqs.delete_queue, QueueUrl="replaced") is None
+    eventually("the topic is deleted", lambda: "replaced" not in site.pubsub("topic", "list").split() or None)
 
 
 def test_a_dead_letter_queue_gets_back_its_own_dead_letters(site: Deployment) -> None:
@@ -172,20 +178,17 @@ def test_invalid_tasks_get_the_errors_of_sqs(site: Deployment) -> None:
     assert site.counts("strict-failed") == [1, 0, 0]
 
 
-def test_a_task_fails_with_its_broker_and_the_next_one_moves_the_rest() -> None:
+def test_a_task_continues_when_its_broker_is_killed() -> None:
     with closing(Deployment(brokers=3)) as site:
-        fail(site, "jobs", "failed", [str(number) for number in range(40)])
-        sqs = connect(site.cluster.url(3), site.key.id, site.key.secret)
-        sqs.start_message_move_task(SourceArn=arn_of("failed"), MaxNumberOfMessagesPerSecond=1)
+        sent = [str(number) for number in range(12)]
+        fail(site, "jobs", "failed", sent)
+        site.sqs.start_message_move_task(SourceArn=arn_of("failed"), MaxNumberOfMessagesPerSecond=2)
 
         eventually("a message has moved", lambda: site.counts("jobs")[0] or None)
-        site.cluster.kill(3)
+        site.cluster.kill(json.loads(site.pubsub("topic", "describe", "failed", "-o", "json"))["partitions"][0]["leader"])
         site.cluster.heal()
-        task = ended(site.sqs, "failed")
-        assert (task["Status"], task["FailureReason"]) == ("FAILED", "ServiceUnavailable")
 
-        assert move(site, "failed")["Status"] == "COMPLETED"
-
-        # The first task may have held a message, which stays invisible for a minute.
-        visible, held, _ = site.counts("failed")
-        assert visible == 0 and 40 - held <= site.counts("jobs")[0] <= 40
+        # The killed broker may have held a batch, which stays invisible for a minute.
+        task = ended(site.sqs, "failed", 120)
+        assert (task["Status"], task["ApproximateNumberOfMessagesMoved"]) == ("COMPLETED", len(sent))
+        assert sorted(bodies(receive(site.sqs, "jobs", len(sent))), key=int) == sent

@@ -173,8 +173,9 @@ impl From<StoredConfig> for TopicConfig {
             reserve(SCHEMA_ENTRY, false, schema.as_str());
         }
         if let Some(mut queue) = config.sqs.clone() {
-            // A task belongs to this cluster, and a copy of the settings must not bring it along.
+            // Tasks belong to this cluster, and a copy of the settings must not bring them along.
             queue.move_tasks.clear();
+            queue.deleted_before = None;
             reserve(SQS_ENTRY, false, &queue.to_json());
         }
         described

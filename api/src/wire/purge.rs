@@ -18,6 +18,9 @@ pub struct PurgeRequest {
     /// Delete only the records that were appended before this time, in ms since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before_ms: Option<i64>,
+    /// Let `before_ms` refer to the timestamps that Kafka's clients see, which can be a producer's. The purge ends at the first later one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub by_created: bool,
 }
 
 impl PurgeRequest {

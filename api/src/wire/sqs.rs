@@ -1,5 +1,6 @@
 //! Topics that are also queues of the Amazon SQS API, and the credentials for that API.
 
+use crate::access::Identity;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -68,6 +69,11 @@ pub struct SqsQueue {
     #[cfg_attr(feature = "openapi", schema(ignore))]
     #[doc(hidden)]
     pub move_tasks: Vec<MoveTask>,
+    /// Set while a deleted queue still stores messages that were moved back to their sources: the ends of its partitions at the deletion. Only brokers see this too.
+    #[serde(skip_serializing_if = "is_default")]
+    #[cfg_attr(feature = "openapi", schema(ignore))]
+    #[doc(hidden)]
+    pub deleted_before: Option<Vec<u64>>,
     /// At most 50 tags.
     #[serde(skip_serializing_if = "is_default")]
     pub tags: BTreeMap<String, String>,
@@ -128,8 +134,17 @@ pub struct SqsSource {
 #[non_exhaustive]
 pub struct MoveTask {
     pub id: uuid::Uuid,
-    /// The broker that runs the task, and the epoch of its process.
-    pub runner: (u32, u64),
+    /// Whose grants and quotas apply. Without one, the cluster needed no tokens.
+    #[serde(skip_serializing_if = "is_default")]
+    pub principal: Option<Identity>,
+    /// How often a broker has begun to run the task. Only the last of them goes on.
+    pub runs: u32,
+    /// Only the messages before these offsets are moved. Otherwise one that fails again at once would be moved forever.
+    #[serde(skip_serializing_if = "is_default")]
+    pub ends: Vec<u64>,
+    /// The topic of `destination_arn`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub destination: Option<String>,
     pub status: MoveStatus,
     pub started_ms: i64,
     /// The ARN as it was given. Without one, each message returns to the queue in which it failed.
@@ -246,7 +261,13 @@ impl SqsQueue {
             || self.redrive_allow_policy.is_some()
             || self.reports_unencrypted
             || self.key_reuse_seconds.is_some()
-            || !self.move_tasks.is_empty()
+            || self.has_private_state()
+    }
+
+    /// Returns whether the setting has a field that only brokers may set.
+    #[doc(hidden)]
+    pub fn has_private_state(&self) -> bool {
+        !self.move_tasks.is_empty() || self.deleted_before.is_some()
     }
 
     /// Returns the setting as JSON text.

@@ -2,7 +2,7 @@
 //! provides the name of the internal topic that stores those records, and their pending counts.
 
 use pubsub_core::control::image::Image;
-use pubsub_core::delay::listing::Summary;
+use pubsub_core::delay::listing::{Selection, Summary};
 use pubsub_core::delay::records::{Entry, adds};
 use pubsub_core::delay::{Cancelled, Pending};
 use pubsub_core::ids::{LeaderEpoch, Offset, TopicId, TopicName, TopicPartition};
@@ -14,7 +14,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
-use uuid::Uuid;
 
 /// The maximum number of requests that are queued for the task that schedules the delayed records
 /// of one internal partition.
@@ -52,11 +51,12 @@ pub(crate) enum Question {
     /// Commits what the partition has accepted. The reply is true if that succeeded, and no
     /// delivery to the topics is unfinished.
     Settle(Vec<TopicId>, oneshot::Sender<bool>),
-    /// Cancels the topic's delayed records that have this `id`, or all of its delayed records if
-    /// `id` is `None`. An error means that nothing was cancelled.
+    /// Counts the selected records of a topic.
+    CountSelected(TopicId, Selection, oneshot::Sender<u64>),
+    /// Cancels the selected records of a topic. An error means that nothing was cancelled.
     Cancel {
         topic: TopicId,
-        id: Option<Uuid>,
+        selection: Selection,
         reply: oneshot::Sender<Result<Cancelled, AppendError>>,
     },
 }
@@ -260,7 +260,7 @@ mod tests {
         let records = records.build(0, LeaderEpoch(0), 0).unwrap();
 
         let wait = json!({
-            "topic": Uuid::from_u128(topic), "partition": 0, "delay_ms": 60_000,
+            "topic": uuid::Uuid::from_u128(topic), "partition": 0, "delay_ms": 60_000,
             "known_at": {"epoch": 1, "version": 1},
         });
         let mut batch = BatchBuilder::new();
@@ -271,7 +271,7 @@ mod tests {
     #[test]
     fn only_the_topic_that_fills_a_partition_is_refused() {
         let publishes = [1, 2, 3].map(publish_to);
-        let mut delays = Delays::new(Uuid::nil());
+        let mut delays = Delays::new(uuid::Uuid::nil());
         for offset in (0..).take(DELAY_WAITING_MAX) {
             let record = publishes[usize::from(offset < 10)]
                 .records()

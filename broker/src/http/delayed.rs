@@ -124,6 +124,6 @@ pub(crate) async fn cancel_all_delayed(
     Segments(name): Segments<String>,
     call: Call,
 ) -> ServiceResult<Json<DelayedCancelled>> {
-    let cancelled = delayed::cancel_all_delayed(&app, &call.cx, &name).await?;
+    let cancelled = delayed::cancel_all_delayed(&app, &call.cx, &name, None).await?;
     Ok(Json(DelayedCancelled::new(name, cancelled)))
 }

@@ -6,13 +6,14 @@ pub(crate) mod reset;
 use crate::http::read::poll::read_ms;
 use crate::http::serve::json::read_value;
 use crate::http::serve::{App, Call, Segments, Whole};
+use crate::service::context::Context;
 use crate::service::error::ServiceResult;
 use crate::service::groups;
 use crate::service::read::poll::members;
 use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use pubsub_core::ids::TopicId;
+use pubsub_core::ids::{GroupId, TopicId};
 use pubsub_core::wire::admin::{GroupDeleted, GroupList, GroupStatus};
 use pubsub_core::wire::client::{
     CommitRequest, Committed, SubscribeRequest, Subscribed, UnsubscribeRequest, Unsubscribed,
@@ -151,8 +152,16 @@ pub(crate) async fn remove(
     Segments(group): Segments<String>,
     call: Call,
 ) -> ServiceResult<Json<GroupDeleted>> {
-    let group = groups::group_id(group)?;
-    groups::delete(&app, &call.cx, &group).await?;
+    deleted(&app, &call.cx, groups::group_id(group)?).await
+}
+
+/// Deletes a group, and returns the response.
+pub(super) async fn deleted(
+    app: &App,
+    cx: &Context,
+    group: GroupId,
+) -> ServiceResult<Json<GroupDeleted>> {
+    groups::delete(app, cx, &group).await?;
     Ok(Json(GroupDeleted {
         status: "ok".to_owned(),
         group_id: group.into(),

@@ -3,6 +3,7 @@
 
 mod account;
 mod attributes;
+pub(super) mod background;
 mod batch;
 mod fault;
 mod message;

@@ -4,6 +4,7 @@
 
 mod lists;
 mod login;
+mod parse;
 
 use crate::http::route::Route;
 use crate::http::serve::App;
@@ -60,6 +61,7 @@ const FILES: &[(&str, &[u8])] = files![
     "queue.js",
     "record.js",
     "redrive.js",
+    "replay.js",
     "reset.js",
     "resource.js",
     "scan.js",
@@ -128,6 +130,7 @@ pub(super) fn routes() -> Vec<Route> {
     ];
     routes.extend(login::routes());
     routes.extend(lists::routes());
+    routes.extend(parse::routes());
     routes
 }
 

@@ -574,9 +574,21 @@ pub(crate) fn creation(
 }
 
 fn validate(change: &Change) -> ServiceResult<()> {
-    let Change::Topic { name, change, .. } = change else {
+    let queue = settings_of(change).and_then(|settings| settings.sqs?);
+    let Change::Topic {
+        name,
+        change,
+        extras,
+        ..
+    } = change
+    else {
         return Ok(());
     };
+    // A task names the principal as which it runs, so only the SQS API may write one.
+    if extras.only_queue.is_none() && queue.is_some_and(|queue| queue.has_private_state()) {
+        let detail = "sqs has a field that only brokers may set";
+        return Err(ServiceError::new(ProblemCode::ValidationFailed, detail));
+    }
 
     match &**change {
         TopicChange::Create { request, .. } => check_creation(request)?,

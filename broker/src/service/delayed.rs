@@ -19,7 +19,10 @@ use crate::service::router::reply::WithBatches;
 use crate::service::topics::Topic;
 use futures::future::{join_all, try_join_all};
 use leader::{Query, unconfirmed};
-use pubsub_core::delay::listing::{Cancel, Cursor, Discard, Found, Plan, Read, Summary, plan};
+use pubsub_core::delay::listing::{
+    Cancel, CancelSelected, CountSelected, Cursor, Discard, Found, Plan, Read, Selection, Summary,
+    plan,
+};
 use pubsub_core::feature::Feature;
 use pubsub_core::ids::{Offset, TopicId, TopicPartition};
 use pubsub_core::limits::{DELAY_TOPIC, POLL_BYTES_MAX};
@@ -212,30 +215,98 @@ pub(crate) async fn cancel_delayed(
     name: &str,
     id: &str,
 ) -> ServiceResult<u64> {
+    let (topic, id) = own_request(service, cx, name, id).await?;
+    match cancel_matching(service, topic.id, Some(id), None).await? {
+        0 => Err(not_pending(name)),
+        cancelled => Ok(cancelled),
+    }
+}
+
+/// Counts the records that [`cancel_delayed`] would cancel, and has its errors.
+pub(super) async fn count_request(
+    service: &Service,
+    cx: &Context,
+    name: &str,
+    id: &str,
+) -> ServiceResult<(Topic, u64)> {
+    let (topic, id) = own_request(service, cx, name, id).await?;
+    match count_selected(service, topic.id, Some(id), None).await? {
+        0 => Err(not_pending(name)),
+        count => Ok((topic, count)),
+    }
+}
+
+/// Returns the topic and the id of a publish request that the caller may cancel.
+async fn own_request(
+    service: &Service,
+    cx: &Context,
+    name: &str,
+    id: &str,
+) -> ServiceResult<(Topic, Uuid)> {
     cx.may_publish(name)?;
     let topic = service.user_topic(cx, name).await?;
-    let cancelled = match Uuid::try_parse(id) {
-        Ok(id) => {
-            cx.may_cancel(name, id)?;
-            cancel_matching(service, topic.id, Some(id)).await?
-        }
-        Err(_) => 0,
-    };
-    if cancelled > 0 {
-        return Ok(cancelled);
-    }
+    let id = Uuid::try_parse(id).map_err(|_| not_pending(name))?;
+    cx.may_cancel(name, id)?;
+    Ok((topic, id))
+}
+
+fn not_pending(topic: &str) -> ServiceError {
     let detail = format!(
-        "topic {name} has no pending record with this id: it was delivered or cancelled, its delivery has \
+        "topic {topic} has no pending record with this id: it was delivered or cancelled, its delivery has \
          begun, or the id is wrong"
     );
-    Err(ServiceError::new(
-        ProblemCode::DelayedRecordNotFound,
-        detail,
-    ))
+    ServiceError::new(ProblemCode::DelayedRecordNotFound, detail)
+}
+
+/// Counts a topic's pending records with an id, or those before the result of [`delay_ends`].
+pub(super) async fn count_selected(
+    service: &Service,
+    topic: TopicId,
+    id: Option<Uuid>,
+    before: Option<&[Offset]>,
+) -> ServiceResult<u64> {
+    if !service.all_support(Feature::Release0_6) {
+        return Err(unavailable(
+            "the effect is unknown until all brokers are upgraded",
+        ));
+    }
+    let counts = delay_sources(service).await?.into_iter().map(|source| {
+        let query = CountSelected(selection(source, id, before));
+        query_delayed(service, source, topic, query)
+    });
+    Ok(try_join_all(counts).await?.into_iter().sum())
+}
+
+fn selection(source: TopicPartition, id: Option<Uuid>, ends: Option<&[Offset]>) -> Selection {
+    let own_end = |ends: &[Offset]| {
+        ends.get(source.partition as usize)
+            .copied()
+            .unwrap_or_default()
+    };
+    let before = ends.map_or(Offset::MAX, own_end);
+    Selection { id, before }
+}
+
+/// Returns the end of each partition of the internal delay topic.
+pub(super) async fn delay_ends(service: &Service) -> ServiceResult<Vec<Offset>> {
+    match delay_sources(service).await?.is_empty() {
+        true => Ok(Vec::new()),
+        false => ends_of(service, &service.topic(&SYSTEM, DELAY_TOPIC).await?).await,
+    }
+}
+
+/// Returns a topic whose delayed records the caller may all cancel.
+pub(super) async fn topic_to_cancel_in(
+    service: &Service,
+    cx: &Context,
+    name: &str,
+) -> ServiceResult<Topic> {
+    cx.audit_if_forbidden(CANCEL_ALL, name, cx.may_manage_topic(name))?;
+    service.user_topic(cx, name).await
 }
 
 /// Cancels all pending records of a topic whose delivery has not begun, and returns their
-/// number.
+/// number. With the result of [`delay_ends`] as `before`, later publishes stay.
 ///
 /// # Errors
 /// 401, 403 or 404; `UNSUPPORTED` for an internal topic, and during an upgrade; 503 or 507 if
@@ -247,15 +318,15 @@ pub(crate) async fn cancel_all_delayed(
     service: &Service,
     cx: &Context,
     name: &str,
+    before: Option<Vec<Offset>>,
 ) -> ServiceResult<u64> {
-    cx.audit_if_forbidden(CANCEL_ALL, name, cx.may_manage_topic(name))?;
-    let Topic { name, id, .. } = service.user_topic(cx, name).await?;
+    let Topic { name, id, .. } = topic_to_cancel_in(service, cx, name).await?;
     let service = service.clone();
     let cx = cx.clone();
     // Run the cancellation in a separate task, so that it is written to the audit log even if
     // the client disconnects.
     let task = tokio::spawn(async move {
-        let result = cancel_matching(&service, id, None).await;
+        let result = cancel_matching(&service, id, None, before.as_deref()).await;
         cx.audit(CANCEL_ALL, name.as_str(), result.as_ref().err());
         result
     });
@@ -272,11 +343,8 @@ pub(crate) async fn cancel_or_await_delayed(
     topic: &Topic,
 ) -> ServiceResult<()> {
     let sources = delay_sources(service).await?;
-    let ends = match sources.is_empty() {
-        true => Vec::new(),
-        false => ends_of(service, &service.topic(&SYSTEM, DELAY_TOPIC).await?).await?,
-    };
-    cancel_all_delayed(service, cx, topic.name.as_str()).await?;
+    let ends = delay_ends(service).await?;
+    cancel_all_delayed(service, cx, topic.name.as_str(), None).await?;
 
     // A delivery that has begun is due, so it is listed first. Newer publishes do not count.
     let is_older = |(it, end): (&Summary, &Offset)| it.listed.iter().any(|it| it.origin < *end);
@@ -297,14 +365,23 @@ async fn cancel_matching(
     service: &Service,
     topic: TopicId,
     id: Option<Uuid>,
+    before: Option<&[Offset]>,
 ) -> ServiceResult<u64> {
     service
         .require_level(Feature::DelayCancellation, "cancelling delayed records")
         .await?;
     let deadline = Instant::now() + CANCEL_WAIT;
     let sources = delay_sources(service).await?.into_iter();
-    let results =
-        join_all(sources.map(|source| cancel_in(service, source, topic, id, deadline))).await;
+    let results = join_all(sources.map(|source| {
+        cancel_in(
+            service,
+            source,
+            topic,
+            selection(source, id, before),
+            deadline,
+        )
+    }))
+    .await;
     let cancelled = results.iter().map(|(records, _)| records).sum();
     let errors = results.into_iter().filter_map(|(_, error)| error);
     match errors.max_by_key(ServiceError::is_ambiguous) {
@@ -326,12 +403,16 @@ async fn cancel_in(
     service: &Service,
     source: TopicPartition,
     topic: TopicId,
-    id: Option<Uuid>,
+    selection: Selection,
     deadline: Instant,
 ) -> (u64, Option<ServiceError>) {
     let mut cancelled = 0;
     while Instant::now() < deadline {
-        match query_delayed(service, source, topic, Cancel(id)).await {
+        let step = match selection.before {
+            Offset::MAX => query_delayed(service, source, topic, Cancel(selection.id)).await,
+            _ => query_delayed(service, source, topic, CancelSelected(selection)).await,
+        };
+        match step {
             Ok(step) if step.more => cancelled += step.records,
             Ok(step) => return (cancelled + step.records, None),
             Err(error) => return (cancelled, Some(error)),

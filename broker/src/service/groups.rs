@@ -403,17 +403,23 @@ pub(crate) async fn describe(
 
 /// Deletes an inactive group and its committed offsets.
 pub(crate) async fn delete(service: &Service, cx: &Context, group: &GroupId) -> ServiceResult<()> {
-    let deletion = async {
-        cx.may_manage_group(group.as_str())?;
-        // A group's owner can delete it even after losing access to its topics. The exception is a
-        // topic that retains records for the group: consumers that then restarted at the end would
-        // make it delete records that nobody has processed.
-        let image = service.image().await?;
-        cx.may_skip_retained(group, &image)?;
+    authorize_deletion(service, cx, group).await?;
+    service
+        .change_group(cx, "group.delete", group, requests::delete(group.clone()))
+        .await
+}
 
-        service
-            .change_group(cx, "group.delete", group, requests::delete(group.clone()))
-            .await
+/// A group's owner can delete it even after losing access to its topics. The exception is a topic
+/// that retains records for the group: consumers that then restarted at the end would make it delete
+/// records that nobody has processed.
+pub(super) async fn authorize_deletion(
+    service: &Service,
+    cx: &Context,
+    group: &GroupId,
+) -> ServiceResult<()> {
+    let allowed = async {
+        cx.may_manage_group(group.as_str())?;
+        cx.may_skip_retained(group, &*service.image().await?)
     };
-    cx.audit_if_forbidden("group.delete", group.as_str(), deletion.await)
+    cx.audit_if_forbidden("group.delete", group.as_str(), allowed.await)
 }

@@ -2,26 +2,29 @@
 //! confirmation still matches it. A preview needs the permissions of its operation.
 
 mod groups;
+mod queues;
+mod readers;
+mod records;
 mod settings;
+mod topics;
 
 use crate::service::Service;
-use crate::service::admin::purge::{self, Bounds};
-use crate::service::admin::{changeable, check_change, topic_to_manage};
+use crate::service::admin::purge::Bounds;
 use crate::service::context::Context;
-use crate::service::delayed::survey_delayed;
-use crate::service::error::{ServiceError, ServiceResult, past_the_end, unavailable};
-use crate::service::groups::{behind, group_id, reset};
+use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::groups::lag::leader_ends;
+use crate::service::groups::{group_id, reset};
+use crate::service::queue::replay;
 use crate::service::topics::Topic;
-use groups::Readers;
-use pubsub_core::effect::{is_confirmed, length, sentences};
-use pubsub_core::ids::{Offset, TopicName, TopicPartition};
-use pubsub_core::peer::{Change, TopicChange};
+use pubsub_core::effect::{is_confirmed, sentences};
+use pubsub_core::ids::{GroupId, Offset, TopicName, TopicPartition};
 use pubsub_core::wire::admin::TopicPatch;
 use pubsub_core::wire::error::ProblemCode;
-use pubsub_core::wire::preview::{GroupEffect, OffsetMove, Preview, Proposal, TopicEffect};
-use pubsub_core::wire::purge::PurgeRequest;
+use pubsub_core::wire::preview::{Preview, Proposal, TopicEffect};
+use pubsub_core::wire::work::WorkSettings;
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::atomic::AtomicUsize;
 
 /// An operation whose inputs are resolved.
 pub(crate) enum Plan {
@@ -30,7 +33,16 @@ pub(crate) enum Plan {
     /// The last field is `take_ownership`.
     Alter(TopicName, Box<TopicPatch>, bool),
     Delete(TopicName),
+    Replay(Box<replay::Plan>),
+    Configure(GroupId, Box<WorkSettings>),
+    DeleteGroup(GroupId),
+    /// The last field is the id of the publish request.
+    CancelRequest(TopicName, String),
+    /// The last field has the ends of the partitions of `__later`.
+    CancelDelayed(TopicName, Vec<Offset>),
 }
+
+type Surveyed = ServiceResult<(Vec<TopicEffect>, Plan)>;
 
 /// One computation of an effect.
 struct Survey<'a> {
@@ -39,8 +51,12 @@ struct Survey<'a> {
     owner_uid: Option<&'a str>,
     /// The time to which ages refer.
     at_ms: i64,
-    /// For a confirmation, the offsets to which its preview has resolved the inputs.
+    /// The preview that is being confirmed.
+    confirmed: Option<&'a Preview>,
+    /// The offsets to which that preview has resolved the inputs.
     shown: BTreeMap<TopicPartition, Offset>,
+    /// The size of the records that were examined.
+    read_bytes: AtomicUsize,
 }
 
 /// Returns what an operation would do now.
@@ -54,13 +70,7 @@ pub(crate) async fn preview(
     proposal: Proposal,
     owner_uid: Option<&str>,
 ) -> ServiceResult<Preview> {
-    let survey = Survey {
-        service,
-        cx,
-        owner_uid,
-        at_ms: crate::clock::trusted_ms(),
-        shown: BTreeMap::new(),
-    };
+    let survey = Survey::new(service, cx, owner_uid, None);
     Ok(Box::pin(survey.run(proposal)).await?.0)
 }
 
@@ -74,27 +84,7 @@ pub(crate) async fn confirm(
     shown: &Preview,
     owner_uid: Option<&str>,
 ) -> ServiceResult<Plan> {
-    let targets = shown.topics.iter().flat_map(|effect| {
-        let topic = effect.topic_id;
-        let moves = effect.partitions.iter();
-        moves.map(move |it| {
-            (
-                TopicPartition {
-                    topic,
-                    partition: it.partition,
-                },
-                it.to,
-            )
-        })
-    });
-    let survey = Survey {
-        service,
-        cx,
-        owner_uid,
-        at_ms: shown.at_ms,
-        shown: targets.collect(),
-    };
-
+    let survey = Survey::new(service, cx, owner_uid, Some(shown));
     let (now, plan) = Box::pin(survey.run(shown.proposal.clone())).await?;
     if is_confirmed(shown, &now) {
         return Ok(plan);
@@ -106,32 +96,54 @@ pub(crate) async fn confirm(
     Err(ServiceError::new(ProblemCode::Conflict, detail.trim_end()))
 }
 
-impl Survey<'_> {
-    async fn run(&self, proposal: Proposal) -> ServiceResult<(Preview, Plan)> {
-        let (topics, plan) = match &proposal {
-            Proposal::Purge { topic, records } => self.purge(topic, *records).await?,
-            Proposal::Reset { group, offsets } => {
-                let group = group_id(group.clone())?;
-                let plan = reset::plan(self.service, self.cx, group, offsets, &self.shown).await?;
-                plan.require_inactive()?;
-                (self.reset(&plan).await?, Plan::Reset(Box::new(plan)))
+impl<'a> Survey<'a> {
+    fn new(
+        service: &'a Service,
+        cx: &'a Context,
+        owner_uid: Option<&'a str>,
+        confirmed: Option<&'a Preview>,
+    ) -> Self {
+        let mut shown = BTreeMap::new();
+        for effect in confirmed.iter().flat_map(|preview| &preview.topics) {
+            for moved in &effect.partitions {
+                let (topic, partition) = (effect.topic_id, moved.partition);
+                shown.insert(TopicPartition { topic, partition }, moved.to);
             }
+        }
+        Self {
+            service,
+            cx,
+            owner_uid,
+            at_ms: confirmed.map_or_else(crate::clock::trusted_ms, |preview| preview.at_ms),
+            confirmed,
+            shown,
+            read_bytes: AtomicUsize::new(0),
+        }
+    }
+
+    async fn run(&self, proposal: Proposal) -> ServiceResult<(Preview, Plan)> {
+        let (topics, plan) = match proposal.clone() {
+            Proposal::Purge { topic, records } => self.purge(&topic, records).await?,
+            Proposal::DeleteTopic { topic } => self.delete_topic(&topic).await?,
+            Proposal::CancelDelayed { topic, id } => self.cancel_delayed(&topic, id).await?,
             Proposal::AlterTopic {
                 topic,
                 settings,
                 take_ownership,
-            } => {
-                let change = TopicChange::Alter {
-                    settings: (**settings).clone(),
-                    take_ownership: *take_ownership,
-                };
-                let topic = self.managed(topic, "topic.alter").await?;
-                let plan = Plan::Alter(topic.name.clone(), settings.clone(), *take_ownership);
-                (vec![self.alter(topic, change).await?], plan)
+            } => self.alter_topic(&topic, settings, take_ownership).await?,
+            Proposal::Reset { group, offsets } => self.reset(group_id(group)?, &offsets).await?,
+            Proposal::DeleteGroup { group } => self.delete_group(group_id(group)?).await?,
+            Proposal::ConfigureQueue { group, settings } => {
+                self.configure(group_id(group)?, settings).await?
             }
-            Proposal::DeleteTopic { topic } => {
-                let topic = self.managed(topic, "topic.delete").await?;
-                (vec![self.delete(&topic).await?], Plan::Delete(topic.name))
+            Proposal::Replay {
+                group,
+                topic,
+                from,
+                to,
+            } => {
+                let range = [from.as_str(), to.as_deref().unwrap_or("latest")];
+                self.replay(group_id(group)?, &topic, range).await?
             }
             _ => {
                 let detail = "this broker cannot preview the operation";
@@ -144,129 +156,29 @@ impl Survey<'_> {
         Ok((preview, plan))
     }
 
-    async fn purge(
-        &self,
-        name: &str,
-        request: PurgeRequest,
-    ) -> ServiceResult<(Vec<TopicEffect>, Plan)> {
-        let topic = self.managed(name, purge::ACTION).await?;
-        let bounds = purge::plan(self.service, &topic, request, self.owner_uid).await?;
-        let logs = self.logs(&topic).await?;
-
-        let mut moves = Vec::new();
-        for (partition, before) in bounds {
-            let log = &logs[partition as usize];
-            let shown = self.shown.get(&topic.partition(partition)?).copied();
-            let to = shown.or(before).unwrap_or(log.end);
-            if to > log.end {
-                let detail = format!("offset {to} is above the high watermark {}", log.end);
-                return Err(past_the_end(detail, partition, log.end));
-            }
-            moves.push(OffsetMove::new(partition, log.start, to.max(log.start)));
-        }
-
-        let bounds = Bounds::from_iter(moves.iter().map(|it| (it.partition, Some(it.to))));
-        purge::spare_redriven_jobs(self.service, &topic, &bounds).await?;
-        let readers = Readers::of(self.service, &topic).await?;
-        let effect = self.deletion(&topic, moves, &readers);
-        Ok((vec![effect], Plan::Purge(topic, bounds)))
-    }
-
-    async fn delete(&self, topic: &Topic) -> ServiceResult<TopicEffect> {
-        let change = self.change(topic, TopicChange::Delete { if_empty: false });
-        check_change(self.service, self.cx, &change).await?;
-
-        // A delayed record that becomes due meanwhile is then counted twice, rather than not at all.
-        let delayed = survey_delayed(self.service, topic.id).await?;
-        let mut readers = Readers::of(self.service, topic).await?;
-        readers.loses_redriven_jobs = true;
-        readers.loses_held_jobs = true;
-        let logs = (0..).zip(self.logs(topic).await?);
-        let moves = logs.map(|(partition, log)| OffsetMove::new(partition, log.start, log.end));
-
-        let mut effect = self.deletion(topic, moves.collect(), &readers);
-        effect.delayed_records = delayed.iter().map(|it| it.count).sum();
-        effect.kept_topics = readers.dead_letter_topics(topic, &*self.service.image().await?);
-        effect.kept_topics.retain(|name| self.cx.lists_topic(name));
-        Ok(effect)
-    }
-
-    async fn reset(&self, plan: &reset::Plan) -> ServiceResult<Vec<TopicEffect>> {
-        let mut effects = Vec::new();
-        for places in plan
-            .places
-            .chunk_by(|one, next| one.topic.id == next.topic.id)
-        {
-            let topic = &places[0].topic;
-            let described = vec![(plan.group.clone(), plan.description.clone())];
-            let readers = Readers::described(self.service, topic, described).await?;
-            let reader = &readers.all[0];
-
-            let mut group = GroupEffect::default();
-            group.group_id = plan.group.to_string();
-            group.is_queue = reader.is_queue;
-            if plan.skips_redriven_jobs {
-                group.lost = reader.redriven_jobs;
-            }
-
-            let logs = self.logs(topic).await?;
-            let mut moves = Vec::new();
-            for place in places {
-                let partition = place.at.partition;
-                let finished = &reader.finished[partition as usize];
-                let log_start = logs[partition as usize].start;
-                group.lost += finished.lacking(&(log_start..place.next));
-                group.repeated += finished.count(&(place.next.max(log_start)..Offset::MAX));
-
-                let mut moved = OffsetMove::new(partition, behind(place.before), place.next);
-                moved.finished_ahead = finished.count(&(moved.from..Offset::MAX));
-                moves.push(moved);
-            }
-
-            let mut effect = TopicEffect::new(topic.name.to_string(), topic.id, moves);
-            effect
-                .groups
-                .extend((group.lost + group.repeated > 0).then_some(group));
-            effects.push(effect);
-        }
-        Ok(effects)
-    }
-
-    /// Returns the effect of moving a topic's log starts.
-    fn deletion(&self, topic: &Topic, moves: Vec<OffsetMove>, readers: &Readers) -> TopicEffect {
-        let mut effect = TopicEffect::new(topic.name.to_string(), topic.id, moves);
-        let deleted = effect.partitions.iter().map(|it| length(&(it.from..it.to)));
-        effect.deleted_records = deleted.sum();
-        effect.groups = readers.losses(self.cx, &effect);
-        effect
-    }
-
-    async fn managed(&self, name: &str, action: &str) -> ServiceResult<Topic> {
-        let name = changeable(name.to_owned(), "body")?;
-        topic_to_manage(self.service, self.cx, name.as_str(), action).await
-    }
-
-    fn change(&self, topic: &Topic, change: TopicChange) -> Change {
-        let owner_uid = self.owner_uid.map(str::to_owned);
-        Change::topic(topic.name.clone(), owner_uid, change)
-    }
-
     /// Returns the committed offsets of each partition.
     async fn logs(&self, topic: &Topic) -> ServiceResult<Vec<Range<Offset>>> {
-        let at = |partition| TopicPartition {
-            topic: topic.id,
-            partition,
-        };
-        let partitions = (0..topic.partitions()).map(at).collect();
-        let ends = self.service.broker.ends().of_leaders(partitions).await;
+        let ends = leader_ends(self.service, topic, "effect").await?;
+        Ok(ends
+            .iter()
+            .map(|it| it.log_start..it.high_watermark)
+            .collect())
+    }
 
-        let log = |partition| match ends.get(&at(partition)) {
-            Some(ends) => Ok(ends.log_start..ends.high_watermark),
-            None => Err(unavailable(format!(
-                "the effect is unknown, because partition {partition} of topic {} has no leader that responds",
-                topic.name
-            ))),
-        };
-        (0..topic.partitions()).map(log).collect()
+    /// Like [`Self::logs`], but without the records that are newer than the confirmed preview.
+    async fn shown_logs(&self, topic: &Topic) -> ServiceResult<Vec<Range<Offset>>> {
+        let mut logs = self.logs(topic).await?;
+        for (partition, log) in (0..).zip(&mut logs) {
+            if let Some(shown) = self.shown.get(&topic.partition(partition)?) {
+                log.end = log.end.min(*shown);
+            }
+        }
+        Ok(logs)
+    }
+
+    /// Returns what the confirmed preview has shown of a topic.
+    fn shown_effect(&self, topic: &Topic) -> Option<&'a TopicEffect> {
+        let mut effects = self.confirmed?.topics.iter();
+        effects.find(|effect| effect.topic_id == topic.id)
     }
 }

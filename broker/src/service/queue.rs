@@ -1,11 +1,12 @@
 //! Work queues: taking individual records as jobs, and acknowledging their outcome.
 
-mod dead_letter_retention;
+pub(super) mod dead_letter_retention;
 pub(crate) mod dead_letters;
 mod jobs;
 pub(crate) mod open;
 mod origin;
 pub(crate) mod redrive;
+pub(crate) mod replay;
 pub(super) mod selected;
 pub(crate) mod settings;
 pub(crate) mod share;

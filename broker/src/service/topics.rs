@@ -42,6 +42,14 @@ impl Topic {
         Gap::new(Some(self.name.to_string()), reason)
     }
 
+    /// Returns the name of a queue's dead-letter topic: the one in its settings, or else the default.
+    pub(crate) fn dead_letter_name(&self, named: Option<&TopicName>) -> String {
+        named.map_or_else(
+            || format!("{}{DEAD_LETTERS}", self.name),
+            ToString::to_string,
+        )
+    }
+
     /// Finds a topic in an image by its name.
     fn named(image: &Image, name: &TopicName) -> Option<Self> {
         let (id, entry) = image.topic_by_name(name)?;

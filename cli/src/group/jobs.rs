@@ -8,12 +8,11 @@ use crate::formats::FormatArgs;
 use crate::output::{OutputArgs, escaped, or_dash, table};
 use crate::subscribe::format::one_line;
 use clap::Args;
-use indicatif::HumanDuration;
+use pubsub_core::amount;
 use pubsub_core::ids::{GroupId, TopicName};
 use pubsub_core::wire::work::{
     CancelJobsRequest, JobDetail, JobId, JobList, JobState, JobsCancelled, RetryRequest,
 };
-use std::time::Duration;
 
 /// Arguments of `pubsub group jobs`.
 #[derive(Debug, Args)]
@@ -151,7 +150,7 @@ fn state_text(state: &str, is_cancelled: bool) -> String {
 /// Formats the time of a job's next attempt.
 fn due(at_ms: i64, now_ms: i64) -> String {
     match u64::try_from(at_ms.saturating_sub(now_ms)) {
-        Ok(wait_ms @ 1_000..) => format!("in {}", HumanDuration(Duration::from_millis(wait_ms))),
+        Ok(wait_ms @ 1_000..) => format!("in {}", amount::duration(wait_ms / 1_000 * 1_000)),
         Ok(_) | Err(_) => "now".to_owned(),
     }
 }

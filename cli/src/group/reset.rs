@@ -6,7 +6,7 @@ use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, table};
 use crate::signals::say;
-use crate::subscribe::start::{meant_as, place};
+use crate::subscribe::start::{Place, meant_as, place};
 use clap::{ArgGroup, Args};
 use pubsub_client::admin::Admin;
 use pubsub_client::consumer::Start;
@@ -24,10 +24,10 @@ pub(crate) struct ResetArgs {
     /// The group's name
     #[arg(value_parser = group_name)]
     group: GroupId,
-    /// Where to resume: `earliest`, `latest`, an offset, a duration (10m means ten minutes ago), or a time (2026-05-01T09:00,
-    /// local time unless it has a zone)
+    /// Where to resume: `earliest`, `latest`, an offset, PARTITION:OFFSET, a duration (10m means ten minutes ago), or a time
+    /// (2026-05-01T09:00, local time unless it has a zone). With `created:` before it, a time refers to the producers' timestamps
     #[arg(long, value_name = "WHERE", value_parser = place, allow_negative_numbers = true)]
-    to: Option<Start>,
+    to: Option<Place>,
     /// Skip N offsets of one partition, or replay them if N is negative. Needs --topic and --partition if there are several
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     shift_by: Option<i64>,
@@ -49,11 +49,27 @@ pub(crate) struct ResetArgs {
 }
 
 /// Resets a consumer group's committed offsets.
-pub(super) async fn run(args: ResetArgs) -> Result<(), Failure> {
+pub(super) async fn run(mut args: ResetArgs) -> Result<(), Failure> {
+    let to = args.to.map(|to| to.start);
+    if let Some(place) = args.to {
+        for partition in &args.partitions {
+            place.partition(Some(*partition)).map_err(Failure::usage)?;
+        }
+        if let Ok(Some(only)) = place.partition(None) {
+            if args.topic.is_none() {
+                return Err(Failure::usage("an offset with a partition needs --topic"));
+            }
+            args.partitions = vec![only];
+        }
+    }
+
     let mut request = ResetGroupRequest {
         topic: args.topic,
         partitions: (!args.partitions.is_empty()).then_some(args.partitions),
-        to: ResetTo::Text(args.to.unwrap_or(Start::Earliest).to_parameter()),
+        to: ResetTo::Text(
+            args.to
+                .map_or(Start::Earliest.to_parameter(), Place::start_parameter),
+        ),
         dry_run: false,
     };
     let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
@@ -67,7 +83,7 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), Failure> {
     if is_new || args.confirm.skips_preview() {
         let reset = admin.reset_group(group, &request).await;
         args.output
-            .print(&explained(&admin, args.to, reset).await?, shown);
+            .print(&explained(&admin, to, reset).await?, shown);
         return Ok(());
     }
 
@@ -81,7 +97,7 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), Failure> {
         question: format!("reset group {group}"),
         name: group,
     };
-    let preview = explained(&admin, args.to, confirmation.preview().await).await?;
+    let preview = explained(&admin, to, confirmation.preview().await).await?;
     let reset = if args.confirm.dry_run {
         say(&described(&preview));
         planned(group, &preview)

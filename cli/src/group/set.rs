@@ -1,15 +1,15 @@
 //! `pubsub group set`: configures a group's work queue.
 
 use super::{RETRY_DEADLINE, group_name};
+use crate::confirm::{ConfirmArgs, Confirmation};
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, escaped};
 use crate::signals::say;
 use crate::work::{time, time_or_zero};
 use clap::{Args, ValueEnum};
-use indicatif::HumanDuration;
 use pubsub_core::access::DEAD_LETTERS;
-use pubsub_core::amount::milliseconds;
+use pubsub_core::amount::{duration, milliseconds};
 use pubsub_core::filter::parse_condition;
 use pubsub_core::group::work::Condition;
 use pubsub_core::ids::{GroupId, InvalidName, TopicName};
@@ -18,6 +18,7 @@ use pubsub_core::limits::{
     WORK_RATE_PERIOD_MS_DEFAULT, WORK_RATE_PERIOD_MS_MAX,
 };
 use pubsub_core::selector::Selector;
+use pubsub_core::wire::preview::Proposal;
 use pubsub_core::wire::work::SelectorStatus;
 use pubsub_core::wire::work::{BeginAt, DeadLetterMode, Multiplier, WorkSettings, WorkStatus};
 use serde_json::Value;
@@ -107,6 +108,8 @@ pub(crate) struct SetArgs {
     /// Where the group starts if it has no offsets in the topic [default: earliest]
     #[arg(long, value_name = "earliest|latest")]
     from: Option<From>,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
     #[command(flatten)]
     output: OutputArgs,
     #[command(flatten)]
@@ -278,8 +281,26 @@ pub(super) async fn run(args: SetArgs) -> Result<(), Failure> {
             Failure::usage("no setting was specified").hint("see `pubsub group set --help`")
         );
     }
-    let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
-    let work = admin.configure_group(args.group.as_str(), &request).await?;
+    let admin = &args.connection.client(RETRY_DEADLINE).await?.admin();
+    let group = args.group.as_str();
+    let work = if !args.confirm.dry_run && (args.confirm.yes || !request.may_lose_records()) {
+        admin.configure_group(group, &request).await?
+    } else {
+        let confirmation = Confirmation {
+            admin,
+            proposal: Proposal::ConfigureQueue {
+                group: group.to_owned(),
+                settings: Box::new(request),
+            },
+            owner_uid: None,
+            question: format!("change group {group}"),
+            name: group,
+        };
+        match confirmation.run(args.confirm, &args.output).await? {
+            Some(work) => work,
+            None => return Ok(()),
+        }
+    };
     args.output.print(&work, shown);
     warn(&args.group, &work);
     Ok(())
@@ -339,7 +360,7 @@ pub(super) fn shown(work: &WorkStatus) -> String {
     };
     let retention = match work.dead_letter_retention_ms {
         None | Some(0) => String::new(),
-        Some(ms) => format!(" (retention {})", HumanDuration(Duration::from_millis(ms))),
+        Some(ms) => format!(" (retention {})", duration(ms)),
     };
     let blocked = work.blocked.as_ref().map_or(String::new(), |blocked| {
         let label = if blocked.cause.is_setting() {
@@ -368,7 +389,7 @@ pub(super) fn shown(work: &WorkStatus) -> String {
         work.dying,
         failed(work),
         work.waiting_workers,
-        HumanDuration(Duration::from_millis(work.ack_wait_ms)),
+        duration(work.ack_wait_ms),
         delivery(work),
         keys(work),
         if filter.is_empty() {
@@ -416,25 +437,22 @@ fn delivery(work: &WorkStatus) -> String {
     };
     let rate = match work.rate_limit {
         0 => String::new(),
-        jobs => {
-            let period = Duration::from_millis(work.rate_period_ms);
-            format!(", at most {jobs} record(s) per {period:?}")
-        }
+        jobs => format!(
+            ", at most {jobs} record(s) per {}",
+            duration(work.rate_period_ms)
+        ),
     };
     let jitter = match work.backoff_jitter_percent {
         0 => String::new(),
         percent => format!(", randomly shortened by up to {percent}%"),
     };
-    let initial = match work.backoff_initial_ms.min(work.backoff_max_ms) {
-        0 => "0s".to_owned(),
-        ms => format!("{:?}", Duration::from_millis(ms)),
-    };
+    let initial = duration(work.backoff_initial_ms.min(work.backoff_max_ms));
     format!(
         "delivery      {}, {limit}{rate}\n\
-         backoff       {initial}, multiplied by {} after each further failure, up to {:?}{jitter}",
+         backoff       {initial}, multiplied by {} after each further failure, up to {}{jitter}",
         if work.paused { "paused" } else { "active" },
         work.backoff_multiplier.get(),
-        Duration::from_millis(work.backoff_max_ms),
+        duration(work.backoff_max_ms),
     )
 }
 

@@ -7,8 +7,8 @@ use crate::work::value::value as value_of;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use clap::ValueEnum;
-use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use pubsub_core::grammar;
 use pubsub_core::ids::BrokerId;
 use pubsub_core::record::KafkaForm;
 use pubsub_core::wire::client::ReadRecord;
@@ -243,13 +243,7 @@ impl Printer {
     }
 
     fn time(&self, ms: i64) -> String {
-        match Timestamp::from_millisecond(ms) {
-            Ok(time) => time
-                .to_zoned(self.zone.clone())
-                .strftime("%Y-%m-%d %H:%M:%S")
-                .to_string(),
-            Err(_) => format!("{ms} ms"),
-        }
+        grammar::shown(ms, &self.zone)
     }
 }
 
@@ -346,7 +340,7 @@ mod tests {
     fn the_seed_form_is_the_line_that_users_know() {
         assert_eq!(
             printed(Format::Seed, RECORD),
-            "[2023-11-14 22:13:20] offset=7 key='k' headers={\"a\":\"b\"} value=\"say \\\"hi\\\"\" [replica=2]\n"
+            "[2023-11-14 22:13:20Z] offset=7 key='k' headers={\"a\":\"b\"} value=\"say \\\"hi\\\"\" [replica=2]\n"
         );
         assert!(
             printed(Format::Seed, NUMBER).contains("key=None headers={} value=9007199254740993")

@@ -1,66 +1,99 @@
-//! Parses a position in a topic: a keyword, an offset, a time, or a duration before now.
+//! Positions and times on the command line, in this machine's time zone.
 
-use crate::work::time_or_zero;
-use jiff::civil::{Date, DateTime};
+use jiff::Timestamp;
+use jiff::civil::Date;
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, Zoned};
 use pubsub_client::consumer::Start;
-use pubsub_core::wire::moment::{Unit, time_meant};
+use pubsub_core::grammar::{self, Grammar, Position};
+use pubsub_core::peer;
+use pubsub_core::wire::moment::time_meant;
 use std::time::SystemTime;
 
 const SIGNED: &str = "an offset or a duration cannot have a sign; to move a group relative to its \
     current offset, use `pubsub group reset --shift-by`";
 
-/// Parses a position in a topic.
+/// A position, as the client takes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Place {
+    pub(crate) start: Start,
+    /// Whether a time refers to the timestamps that producers set.
+    pub(crate) by_created: bool,
+    partition: Option<u32>,
+}
+
+impl Place {
+    /// Returns the partition that the position or else `--partition` names.
+    pub(crate) fn partition(self, option: Option<u32>) -> Result<Option<u32>, &'static str> {
+        match (self.partition, option) {
+            (Some(one), Some(other)) if one != other => {
+                Err("the position and --partition name different partitions")
+            }
+            (named, option) => Ok(named.or(option)),
+        }
+    }
+
+    /// Like [`Self::to_parameter`], but without the partition.
+    pub(crate) fn start_parameter(self) -> String {
+        self.start.to_parameter_by(self.by_created)
+    }
+
+    /// Returns the position in a form that does not depend on the time or the zone.
+    pub(crate) fn to_parameter(self) -> String {
+        let start = self.start_parameter();
+        match self.partition {
+            Some(partition) => format!("offset:{partition}:{start}"),
+            None => start,
+        }
+    }
+}
+
+fn local() -> Grammar {
+    Grammar::new(Timestamp::now().as_millisecond(), Some(TimeZone::system()))
+}
+
+/// Parses a position in a topic. A time must not be in the future.
 ///
 /// # Errors
-/// Returns a message that lists the accepted formats.
-pub(crate) fn place(text: &str) -> Result<Start, String> {
-    match text {
-        "earliest" | "beginning" => return Ok(Start::Earliest),
-        "latest" | "end" => return Ok(Start::Latest),
-        _ => {}
-    }
-    // Rust would parse `+1` as offset 1, although it looks like a step forward.
+/// Returns a message that says what to type instead.
+pub(crate) fn place(text: &str) -> Result<Place, String> {
     if text.starts_with(['+', '-']) {
         return Err(SIGNED.to_owned());
     }
-    if let Some(number) = text.strip_prefix("timestamp:") {
-        return milliseconds(number).map(Start::Timestamp);
-    }
-    let since = |time: Timestamp| Start::Timestamp(time.as_millisecond());
-    let read = text.parse().ok().map(Start::Offset);
-    read.or_else(|| ago(text).or_else(|| time(text, TimeZone::system())).map(since)).ok_or_else(|| {
-        "use earliest, latest, an offset, a time in the past such as 10m or 2h, or a time such as 2026-05-01T09:00:00"
-            .to_owned()
+    let grammar = local();
+    let Position { start, partition } = grammar.position(text)?;
+    let by_created = matches!(start, peer::Start::Created(_));
+    let start = match grammar.has_passed(start)? {
+        peer::Start::Earliest => Start::Earliest,
+        peer::Start::Latest => Start::Latest,
+        peer::Start::Offset(offset) => Start::Offset(offset),
+        peer::Start::Timestamp(ms) | peer::Start::Created(ms) => Start::Timestamp(ms),
+    };
+    Ok(Place {
+        start,
+        by_created,
+        partition,
     })
 }
 
-/// Parses a time, or `timestamp:` followed by milliseconds since 1970.
+/// Parses a time.
 ///
 /// # Errors
-/// Returns a message that lists the accepted formats.
+/// See [`place`].
 pub(crate) fn moment(text: &str) -> Result<SystemTime, String> {
-    let read = match text.strip_prefix("timestamp:") {
-        Some(number) => Timestamp::from_millisecond(milliseconds(number)?).ok(),
-        None => time(text, TimeZone::system()),
-    };
-    let advice = "use a time such as 2026-05-01T09:00:00, or timestamp:<milliseconds since 1970>";
-    read.map(SystemTime::from).ok_or_else(|| advice.to_owned())
+    let time = Timestamp::from_millisecond(local().time(text)?);
+    time.map(SystemTime::from)
+        .map_err(|error| error.to_string())
 }
 
 /// Parses a time in the past, or a duration before now, as milliseconds since 1970.
 ///
 /// # Errors
-/// Returns a message that lists the accepted formats.
+/// See [`place`].
 pub(crate) fn past(text: &str) -> Result<i64, String> {
-    match place(text) {
-        Ok(Start::Timestamp(ms)) if ms <= Timestamp::now().as_millisecond() => Ok(ms),
-        Ok(Start::Timestamp(ms)) => Err(format!("{} is in the future", shown(ms))),
-        Err(reason) if text.starts_with("timestamp:") => Err(reason),
-        Ok(_) | Err(_) => {
-            Err("use a duration such as 10m, or a time such as 2026-05-01T09:00:00".to_owned())
-        }
+    match local().position(text)?.start {
+        peer::Start::Timestamp(ms) if ms <= Timestamp::now().as_millisecond() => Ok(ms),
+        peer::Start::Timestamp(ms) => Err(format!("{} is in the future", shown(ms))),
+        _ => Err("use a duration such as 10m, or a time such as 2026-05-01T09:00:00".to_owned()),
     }
 }
 
@@ -78,52 +111,9 @@ pub(crate) fn meant_as(offset: u64) -> Option<String> {
         .then(|| format!("if you meant a date, use {date}"))
 }
 
-/// Formats a timestamp for display, in the system's time zone.
+/// Formats a timestamp for display.
 pub(crate) fn shown(ms: i64) -> String {
-    match Timestamp::from_millisecond(ms) {
-        Ok(time) => time
-            .to_zoned(TimeZone::system())
-            .strftime("%Y-%m-%d %H:%M:%S %Z")
-            .to_string(),
-        Err(_) => format!("{ms} ms"),
-    }
-}
-
-fn milliseconds(text: &str) -> Result<i64, String> {
-    let number: i64 = text
-        .parse()
-        .map_err(|_| "use timestamp:<milliseconds since 1970>".to_owned())?;
-    match time_meant(number.into()) {
-        None | Some((Unit::Milliseconds, _)) => Ok(number),
-        Some((Unit::Seconds | Unit::Microseconds | Unit::Nanoseconds, ms)) => Err(format!(
-            "the timestamp must be in milliseconds: for {} use timestamp:{ms}",
-            shown(ms)
-        )),
-    }
-}
-
-/// Parses a duration with a unit, and returns the time that long ago.
-fn ago(text: &str) -> Option<Timestamp> {
-    let span = time_or_zero(text).ok()?;
-    Timestamp::now().checked_sub(span).ok()
-}
-
-/// Parses a time. If the text has no time zone, `zone` applies.
-fn time(text: &str, zone: TimeZone) -> Option<Timestamp> {
-    let zoned = || text.parse::<Zoned>().ok().map(|time| time.timestamp());
-    // Do not parse text with a bracketed time zone, such as `[Europe/Paris]`, as a local time. The
-    // local time parser would silently ignore the zone.
-    let local = || {
-        text.parse::<DateTime>()
-            .ok()
-            .filter(|_| !text.contains('['))?
-            .to_zoned(zone)
-            .ok()
-    };
-    text.parse()
-        .ok()
-        .or_else(zoned)
-        .or_else(|| Some(local()?.timestamp()))
+    grammar::shown(ms, &TimeZone::system())
 }
 
 #[cfg(test)]
@@ -132,75 +122,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_is_a_word_an_offset_or_a_time() {
-        assert_eq!(place("earliest"), Ok(Start::Earliest));
-        assert_eq!(place("latest"), Ok(Start::Latest));
-        assert_eq!(place("250"), Ok(Start::Offset(250)));
-        assert_eq!(place("timestamp:1500"), Ok(Start::Timestamp(1_500)));
-        assert_eq!(
-            place("1970-01-01T02:00:01.5+02:00"),
-            Ok(Start::Timestamp(1_500))
-        );
+    fn brokers_read_a_place_as_it_was_meant() {
         for text in [
-            "-1",
-            "+1",
-            "+10m",
-            "",
-            "timestamp:",
-            "m",
-            "10 m",
-            "10w",
-            "soon",
-            "2026-13-01",
+            "earliest",
+            "250",
+            "2:12503",
+            "offset:2:30",
+            "created:2h",
+            "2026-05-01 09:00",
         ] {
-            assert!(place(text).is_err(), "{text}");
+            let typed = place(text).unwrap();
+            assert_eq!(place(&typed.to_parameter()), Ok(typed), "{text}");
         }
-    }
-
-    #[test]
-    fn a_time_without_a_zone_is_local_and_a_date_is_its_beginning() {
-        let berlin = || TimeZone::fixed(jiff::tz::offset(2));
-        let at = |text: &str| time(text, berlin()).map(|time| time.to_string());
-        assert_eq!(
-            at("2026-05-01 09:00").as_deref(),
-            Some("2026-05-01T07:00:00Z")
-        );
-        assert_eq!(
-            at("2026-05-01T09:00:00").as_deref(),
-            Some("2026-05-01T07:00:00Z")
-        );
-        assert_eq!(at("2026-05-01").as_deref(), Some("2026-04-30T22:00:00Z"));
-        assert_eq!(
-            at("2026-05-01T09:00:00Z").as_deref(),
-            Some("2026-05-01T09:00:00Z")
-        );
-        assert_eq!(at("2026-05-01T09:00[Asia/Nowhere]"), None);
-    }
-
-    #[test]
-    fn how_long_ago_counts_from_now() {
-        for (text, seconds) in [("90s", 90), ("10m", 600), ("2h", 7_200), ("3d", 259_200)] {
-            let Ok(Start::Timestamp(ms)) = place(text) else {
-                panic!("{text}")
-            };
-            let passed = Timestamp::now().as_millisecond() - ms;
-            assert!(
-                (seconds * 1_000..seconds * 1_000 + 60_000).contains(&passed),
-                "{text}: {passed} ms"
-            );
-        }
-    }
-
-    #[test]
-    fn a_time_in_another_unit_than_milliseconds_is_refused_with_what_was_meant() {
-        for number in ["1797646553", "1797646553000000", "1797646553000000000"] {
-            let said = place(&format!("timestamp:{number}")).unwrap_err();
-            assert!(said.contains("use timestamp:1797646553000"), "{said}");
-        }
-        assert_eq!(
-            place("timestamp:1797646553000"),
-            Ok(Start::Timestamp(1_797_646_553_000))
-        );
     }
 
     #[test]

@@ -197,8 +197,8 @@ impl Run<'_, '_> {
                 places.join(", ")
             ));
         }
-        let offset = match self.args.from {
-            Some(Start::Offset(offset)) if offset > 0 => Some(offset),
+        let offset = match self.args.start() {
+            Start::Offset(offset) if offset > 0 => Some(offset),
             _ => None,
         };
         if !self.args.until_end && self.newest.is_none() && offset.is_none() {

@@ -27,7 +27,7 @@ pub(super) fn check(args: &SubscribeArgs) -> Result<(), Failure> {
         ("--partition", "name one topic to read one partition")
     } else if args.last.is_some() {
         ("--last", "use --from with a duration, such as --from 10m")
-    } else if matches!(args.from, Some(Start::Offset(_))) {
+    } else if matches!(args.start(), Start::Offset(_)) {
         ("--from with an offset", "use earliest, latest or a time")
     } else if has_id && !args.record_filter().is_empty() {
         (

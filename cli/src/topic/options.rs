@@ -132,7 +132,7 @@ pub(super) fn describe(config: &TopicConfig) -> String {
     let partitioner = format!("partitioner      {}\n", config.partitioner.name());
     let window = config
         .dedup_window_ms
-        .map(|ms| format!("dedup window     {ms} ms\n"));
+        .map(|ms| format!("dedup window     {}\n", pubsub_core::amount::duration(ms)));
     let settings = config
         .kafka_entries()
         .map(|(name, value)| format!("Kafka setting    {name}={value}\n"));

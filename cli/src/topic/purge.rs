@@ -5,7 +5,7 @@ use crate::confirm::{ConfirmArgs, Confirmation};
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, table};
-use crate::subscribe::start::{place, shown};
+use crate::subscribe::start::{Place, place, shown};
 use clap::Args;
 use pubsub_client::consumer::Start;
 use pubsub_core::wire::preview::Proposal;
@@ -21,9 +21,9 @@ pub(crate) struct PurgeArgs {
     /// Name of the topic
     name: String,
     /// Delete only the records before this offset, PARTITION:OFFSET, duration (7d means seven days ago) or time (2026-05-01T09:00, local time
-    /// unless it has a zone) [default: all records]
-    #[arg(long, value_name = "WHERE", value_parser = bound)]
-    before: Option<PurgeRequest>,
+    /// unless it has a zone). With `created:` before it, a time refers to the producers' timestamps [default: all records]
+    #[arg(long, value_name = "WHERE", value_parser = place)]
+    before: Option<Place>,
     /// Purge only this partition; required with an offset if the topic has several
     #[arg(long, value_name = "N")]
     partition: Option<u32>,
@@ -35,39 +35,34 @@ pub(crate) struct PurgeArgs {
     connection: Connection,
 }
 
-fn bound(text: &str) -> Result<PurgeRequest, String> {
-    if let Some((partition, offset)) = text.split_once(':')
-        && let (Ok(partition), Ok(offset)) = (partition.parse(), offset.parse())
-    {
-        return Ok(PurgeRequest::before_offset(offset).in_partition(partition));
-    }
-    match place(text) {
-        Ok(Start::Offset(offset)) => Ok(PurgeRequest::before_offset(offset)),
-        Ok(Start::Timestamp(ms)) => Ok(PurgeRequest::before_ms(ms)),
-        Err(why) if text.starts_with("timestamp:") => Err(why),
-        Ok(Start::Earliest | Start::Latest | Start::Committed) | Err(_) => Err(
-            "use an offset, a duration such as 10m or 7d, or a time such as 2026-05-01T09:00:00"
-                .to_owned(),
-        ),
-    }
+fn request(before: Option<Place>, partition: Option<u32>) -> Result<PurgeRequest, &'static str> {
+    let start = before.map(|place| place.start);
+    let mut request = match start {
+        None => PurgeRequest::default(),
+        Some(Start::Offset(offset)) => PurgeRequest::before_offset(offset),
+        Some(Start::Timestamp(ms)) => PurgeRequest::before_ms(ms),
+        Some(Start::Earliest | Start::Latest | Start::Committed) => {
+            return Err(
+                "--before takes an offset, a duration such as 10m or 7d, or a time such as 2026-05-01T09:00:00",
+            );
+        }
+    };
+    request.by_created = before.is_some_and(|place| place.by_created);
+    request.partition = before.map_or(Ok(partition), |place| place.partition(partition))?;
+    Ok(request)
 }
 
 pub(super) async fn run(args: PurgeArgs) -> Result<(), Failure> {
     let name = checked(&args.name)?;
-    let mut request = args.before.unwrap_or_default();
-    if request
-        .partition
-        .zip(args.partition)
-        .is_some_and(|(one, other)| one != other)
-    {
-        return Err(Failure::usage(
-            "--before and --partition name different partitions",
-        ));
-    }
-    request.partition = request.partition.or(args.partition);
+    let request = request(args.before, args.partition).map_err(Failure::usage)?;
+    let event = if request.by_created {
+        "created"
+    } else {
+        "appended"
+    };
     let records = match (request.before_offset, request.before_ms) {
         (Some(offset), _) => format!("the records before offset {offset}"),
-        (None, Some(ms)) => format!("the records before {}", shown(ms)),
+        (None, Some(ms)) => format!("the records {event} before {}", shown(ms)),
         (None, None) => "all records".to_owned(),
     };
     let partition = request

@@ -32,6 +32,15 @@ impl Start {
             Self::Timestamp(ms) => format!("timestamp:{ms}"),
         }
     }
+
+    /// Like [`Self::to_parameter`], but a time can refer to the timestamps that producers set.
+    #[doc(hidden)]
+    pub fn to_parameter_by(self, by_created: bool) -> String {
+        match self {
+            Self::Timestamp(_) if by_created => format!("created:{}", self.to_parameter()),
+            _ => self.to_parameter(),
+        }
+    }
 }
 
 /// How a topic is consumed.

@@ -1,5 +1,6 @@
 //! Resolves a start position to an offset by querying a broker.
 
+use super::Start;
 use super::places::Beginning;
 use crate::transport::{CallError, Request, Transport, segment};
 use pubsub_api::ids::Offset;
@@ -42,7 +43,8 @@ pub(super) async fn find(
             Some(polled.high_watermark.unwrap_or(polled.next_offset))
         }
         Beginning::Since(ms) => {
-            let polled = first_of(&format!("timestamp:{ms}")).await?;
+            let polled =
+                first_of(&Start::Timestamp(ms).to_parameter_by(transport.by_created)).await?;
             Some(
                 polled
                     .records

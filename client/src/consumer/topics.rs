@@ -134,7 +134,10 @@ impl TopicsConsumer {
         let request = self
             .reader
             .topics_poll()
-            .query("from", self.config.start.to_parameter())
+            .query(
+                "from",
+                self.config.start.to_parameter_by(self.transport.by_created),
+            )
             .query_opt("position", self.position.as_ref())
             .query_opt("partition", self.config.partitions.first())
             .query_opt("prefer_replica", self.config.prefer_replica)

@@ -41,7 +41,7 @@ pub struct Extras {
     pub replicas: Vec<Vec<BrokerId>>,
     /// Delete the topic only if it has this id.
     pub only_id: Option<TopicId>,
-    /// Alter the topic only if this is its id and its setting `sqs`. Requires `Feature::SqsQueues`.
+    /// Alter or delete the topic only if this is its id and its setting `sqs`. Requires `Feature::SqsQueues`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub only_queue: Option<(TopicId, Box<SqsQueue>)>,
 }

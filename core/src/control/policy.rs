@@ -69,6 +69,7 @@ pub(crate) fn command_after(
             if is_gone {
                 return Err(Refusal::TopicNotFound { name: name.clone() });
             }
+            topics::check_queue(image, extras)?;
             topics::delete(image, name, owner_uid.as_deref(), empty.as_deref())
         }
         Command::AlterTopic {

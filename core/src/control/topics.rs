@@ -256,11 +256,7 @@ pub(super) fn alter(
         check_claim(entry, claimed.as_ref(), owner_uid, take_ownership)?;
     }
 
-    if let Some((id, queue)) = &extras.only_queue
-        && (*id, Some(queue)) != (topic, entry.config.sqs.as_ref())
-    {
-        return Err(conflict("the queue was changed meanwhile".to_owned()));
-    }
+    check_queue(image, extras)?;
 
     let wanted = requested(image, change, Some(&entry.config), 0);
     let wanted = extras.apply(image, change, wanted)?;
@@ -385,6 +381,17 @@ fn check_metadata_size(
         "tenant {tenant_name} would exceed its quota pool_percent of the {METADATA_BYTES_MAX} bytes \
          for the metadata of all topics: {advice}"
     )))
+}
+
+/// Refuses a change of an SQS queue that is no longer as its author has seen it.
+pub(super) fn check_queue(image: &Image, extras: &Extras) -> Result<(), Refusal> {
+    let Some((id, queue)) = &extras.only_queue else {
+        return Ok(());
+    };
+    match image.topics.get(id).and_then(|it| it.config.sqs.as_ref()) == Some(queue) {
+        true => Ok(()),
+        false => Err(conflict("the queue was changed meanwhile".to_owned())),
+    }
 }
 
 /// Returns the operation that deletes a topic.

@@ -29,6 +29,30 @@ pub struct Read(pub Vec<Offset>);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Cancel(pub Option<Uuid>);
 
+/// Some of a topic's pending publishes.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Selection {
+    /// Only those of this publish request.
+    pub id: Option<Uuid>,
+    /// Only those that were accepted before this offset of `__later`.
+    pub before: Offset,
+}
+
+impl From<Option<Uuid>> for Selection {
+    fn from(id: Option<Uuid>) -> Self {
+        let before = Offset::MAX;
+        Self { id, before }
+    }
+}
+
+/// Counts the selected records. Requires `Feature::Release0_6`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct CountSelected(pub Selection);
+
+/// Cancels the selected records. Requires `Feature::Release0_6`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct CancelSelected(pub Selection);
+
 /// Removes a mirror's publishes at these offsets of `__later`, for the worker with the given
 /// generation.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -5,7 +5,7 @@
 //! by its *origin*, the offset at which it was first stored. A move therefore changes only the
 //! index by offset.
 
-use super::listing::{Fronts, Listed, Summary};
+use super::listing::{Fronts, Listed, Selection, Summary};
 use super::{DeliveryOrder, Due};
 use crate::ids::{Offset, TopicId, TopicPartition};
 use crate::limits::{BATCH_RECORDS_MAX, DELAY_DELIVERY_BYTES_MAX, DELAY_DELIVERY_REQUESTS_MAX};
@@ -172,12 +172,18 @@ impl Pending {
         self.held.iter().map(|(offset, held)| (*offset, *held))
     }
 
-    /// Iterates over a topic's pending publishes that have the given `id`. If `id` is `None`,
-    /// iterates over all of the topic's pending publishes, earliest due time first.
+    /// Counts the selected records of a topic.
+    pub fn count(&self, topic: TopicId, selection: Selection) -> u64 {
+        let selected = self.matching(topic, selection);
+        selected.map(|(_, held)| u64::from(held.records)).sum()
+    }
+
+    /// Iterates over the selected publishes of a topic. Without an id, the earliest due time comes
+    /// first.
     pub(super) fn matching(
         &self,
         topic: TopicId,
-        id: Option<Uuid>,
+        Selection { id, before }: Selection,
     ) -> impl Iterator<Item = (Offset, Held)> {
         let index = self.topics.get(&topic);
         let with_id = index.zip(id.map(short_id)).into_iter();
@@ -189,7 +195,8 @@ impl Pending {
             .flat_map(|index| &index.by_due);
         let origins = with_id
             .map(|(_, origin)| *origin)
-            .chain(all.map(|(_, origin)| *origin));
+            .chain(all.map(|(_, origin)| *origin))
+            .filter(move |origin| *origin < before);
         origins.filter_map(|origin| self.find(origin))
     }
 

@@ -6,6 +6,7 @@
 
 mod backlog;
 mod changes;
+mod copies;
 mod deliver;
 mod dense;
 mod errors;
@@ -16,7 +17,7 @@ mod lost_end;
 mod ready;
 mod receives;
 mod redriven;
-mod replayed;
+mod replays;
 mod runs;
 mod saved;
 mod scan;
@@ -27,10 +28,12 @@ mod verdicts;
 
 use super::work::OpenRecords;
 use crate::Mono;
+use crate::backup::Span;
 use crate::ids::Offset;
 use crate::limits::{WORK_IN_FLIGHT_MAX, WORK_OPEN_MAX};
 use backlog::{Backlog, Key};
 pub(super) use changes::Changes;
+use copies::Wait;
 pub(super) use deliver::{Handed, Terms};
 use dense::{DenseMap, DenseSet};
 use errors::{Errors, Message};
@@ -40,7 +43,7 @@ pub(super) use ready::KeyRules;
 use ready::{Kind, Ready};
 use receives::Receives;
 use redriven::Letters;
-use replayed::Wait;
+use replays::Replays;
 pub(super) use runs::take_run;
 use std::collections::{BTreeMap, BTreeSet};
 pub(super) use suspects::Holding;
@@ -238,7 +241,8 @@ pub(super) struct Queue {
     copies: BTreeMap<(Offset, Offset), Wait>,
     /// Set if this is a redriven partition.
     letters: Option<Letters>,
-    /// The redriven ranges that the coordinator's log does not have yet.
+    replays: Replays,
+    /// The redriven or replayed ranges that the coordinator's log does not have yet.
     reopened: Vec<(Offset, Offset)>,
     changed: BTreeSet<Offset>,
     finished: Vec<(Offset, Offset)>,
@@ -282,7 +286,10 @@ impl Queue {
     }
 
     fn has_changes(&self) -> bool {
-        !self.changed.is_empty() || !self.finished.is_empty() || !self.reopened.is_empty()
+        !self.changed.is_empty()
+            || !self.finished.is_empty()
+            || !self.reopened.is_empty()
+            || self.replays.has_changes()
     }
 
     /// Returns whether the queue knows of records that have not been delivered yet.
@@ -327,7 +334,8 @@ impl Queue {
         let copies = self.copies.len() * size_of::<(Offset, Offset, Wait)>();
         let out = self.out.len() * size_of::<Offset>();
         let received = self.receives.bytes() + self.followers.len() * size_of::<(Key, Offset)>();
-        jobs + keys + copies + out + received + self.done.bytes()
+        let replays = self.replays.ranges() * size_of::<Span>();
+        jobs + keys + copies + out + received + replays + self.done.bytes()
     }
 
     /// Returns the number of jobs in each state, and the counts of redelivered, dead-lettered,

@@ -292,6 +292,25 @@ pub fn cancel_jobs(
     })
 }
 
+/// Runs finished jobs again, and returns their number. Returns `None` if the queue has too many
+/// unfinished replays.
+pub fn replay_jobs(
+    group: GroupId,
+    topic: TopicId,
+    id: u64,
+    offsets: Vec<(u32, Marks)>,
+) -> Request<Option<u64>> {
+    let request = GroupRequest::Jobs {
+        group,
+        topic,
+        operation: JobOperation::Replay(id, offsets),
+    };
+    Request::new(request, |reply| match reply {
+        GroupReply::Replayed { jobs } => Some(jobs),
+        _ => None,
+    })
+}
+
 /// Finishes all jobs before `ends`, which has one offset for each partition.
 pub fn skip_jobs(group: GroupId, topic: TopicId, ends: Vec<Offset>) -> Request<()> {
     let request = GroupRequest::Jobs {

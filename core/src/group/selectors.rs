@@ -87,6 +87,10 @@ pub struct Target {
 /// The response to an [`Operation`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "the large variant is the usual one"
+)]
 pub enum SelectorReply {
     Worked(WorkedAny),
     /// The take must be repeated with its candidates.

@@ -9,13 +9,14 @@ mod settings;
 pub mod warnings;
 
 pub use lookback::Lookback;
-pub use pubsub_api::work::{Condition, WaitingFor, backoff};
+pub use pubsub_api::work::{Condition, REPLAY_HEADER, WaitingFor, backoff};
 pub use recipient::Recipient;
 pub use settings::{Begin, DeadLetters, RateLimit, Settings, SettingsChange};
 
 use super::redrive::{PendingLetters, redriven_partition};
 use crate::access::Identity;
-use crate::ids::{GroupId, Offset, TopicId, TopicName, TopicPartition};
+use crate::ids::{GroupId, LeaderEpoch, Offset, TopicId, TopicName, TopicPartition};
+use crate::record::{Batch, BatchError, KafkaForm, Record};
 use crate::wire::work::Blocked;
 use dead_letters::DeadLetterMode;
 use serde::{Deserialize, Serialize};
@@ -223,6 +224,9 @@ pub struct Worked {
     /// milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub first_received_ms: Vec<u64>,
+    /// The delivery number of each job in `taken` that belongs to a replay, with that replay's id.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replays: Vec<(u64, u64)>,
 }
 
 /// The state of a group's work queue in one topic.
@@ -313,6 +317,21 @@ impl std::ops::AddAssign for OpenRecords {
         self.finished += other.finished;
         self.redriven += other.redriven;
     }
+}
+
+/// Returns a batch with a record as a job of `replay`, if there is one. Pass `form` for a Kafka
+/// consumer.
+///
+/// # Errors
+/// Fails if the record does not fit into a batch.
+pub fn as_replayed(
+    record: &Record<'_>,
+    form: Option<&KafkaForm>,
+    replay: Option<u64>,
+) -> Result<Batch, BatchError> {
+    let header = replay.map(|id| (REPLAY_HEADER, Some(id.to_string())));
+    let job = record.copy(form, header.as_slice())?;
+    Ok(job.placed(record.offset, LeaderEpoch::default(), record.timestamp_ms))
 }
 
 /// Returns the hash that identifies a record key. Every release must compute the same value.

@@ -11,7 +11,7 @@ use super::link::{read_head, write_head};
 use super::{Change, Fetch, Start};
 use crate::access::Identity;
 use crate::dedup::KeyHash;
-use crate::delay::listing::{Cancel, Discard, List, Read};
+use crate::delay::listing::{Cancel, CancelSelected, CountSelected, Discard, List, Read};
 use crate::ids::{At, Offset, TopicId, TopicName, TopicPartition};
 use crate::mirror::wire::Extension;
 use crate::record::timestamps::TimeQuery;
@@ -59,7 +59,7 @@ envelope! {
 
 envelope! {
     /// Any query of a [`Delayed`] request.
-    DelayedQuery { Cancel, Discard, List, Read; }
+    DelayedQuery { Cancel, CancelSelected, CountSelected, Discard, List, Read; }
 }
 
 impl Request {
@@ -68,7 +68,12 @@ impl Request {
     pub fn is_write(&self) -> bool {
         match self {
             Self::Delayed(Delayed(.., query)) => {
-                matches!(query, DelayedQuery::Cancel(_) | DelayedQuery::Discard(_))
+                matches!(
+                    query,
+                    DelayedQuery::Cancel(_)
+                        | DelayedQuery::CancelSelected(_)
+                        | DelayedQuery::Discard(_)
+                )
             }
             other => matches!(
                 other,

@@ -170,6 +170,9 @@ pub struct SubscriptionSpec {
             .message("use 1ms to 24h")
     )]
     pub rate_period: String,
+    /// Whether a change may skip unfinished jobs or delete pending dead letters, as a narrower filter can. Otherwise it is held. Remove this again after the change.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_loss: bool,
 }
 
 impl SubscriptionSpec {

@@ -83,6 +83,12 @@ pub struct Difference {
 }
 
 impl Difference {
+    /// Returns whether correcting the difference can delete records or move keys.
+    pub fn may_lose_records(&self) -> bool {
+        ["partitions", "cleanupPolicy"].contains(&self.field)
+            || self.field.starts_with("retention.")
+    }
+
     /// Returns whether the spec has a retention limit where the topic has none.
     pub fn adds_retention_limit(&self) -> bool {
         matches!(

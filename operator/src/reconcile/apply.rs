@@ -1,12 +1,14 @@
 //! Sends topic changes to the brokers and interprets the responses.
 
 use super::{Again, Found, Pass};
-use crate::plan::desired::corrections;
+use crate::brokers::preview::{Guarded, HELD, WOULD_LOSE_JOBS};
+use crate::plan::desired::{Difference, corrections};
 use crate::plan::{Change, Obstacle, Why};
 use crate::status::Outcome;
 use pubsub_client::transport::CallError;
-use pubsub_core::wire::admin::TopicCreation;
+use pubsub_core::wire::admin::{TopicAltered, TopicCreation};
 use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::wire::preview::Proposal;
 use tracing::{info, warn};
 
 impl Pass<'_> {
@@ -69,17 +71,19 @@ impl Pass<'_> {
     /// Changes the topic on the brokers. Returns `None` on success. If the request fails, returns
     /// the outcome of this reconciliation.
     pub(super) async fn alter(&mut self, change: &Change) -> Option<Found> {
-        let sent = self.context.brokers.alter(
-            &self.name,
-            &change.request,
-            &self.me.uid,
-            change.take_ownership,
-        );
-        let altered = match sent.await {
-            Ok(altered) => altered,
+        let (altered, effect) = match self.send(change).await {
+            Ok(Guarded::Applied(altered, effect)) => (altered, effect),
+            Ok(Guarded::Held(effect)) => {
+                self.warn(WOULD_LOSE_JOBS, &effect).await;
+                let outcome = Outcome::Waiting(Obstacle::WouldLoseJobs, HELD.to_owned());
+                return Some(Found::new(outcome, Again::BackOff));
+            }
             Err(error) => return Some(self.refused(&error)),
         };
 
+        if !effect.is_empty() {
+            self.note("Effect", &effect).await;
+        }
         for warning in &altered.warnings {
             warn!(topic = %self.me, warning, "brokers warned about a change");
             self.warn("BrokerWarning", warning).await;
@@ -87,6 +91,29 @@ impl Pass<'_> {
 
         self.report_change(change).await;
         None
+    }
+
+    async fn send(&self, change: &Change) -> Result<Guarded<TopicAltered>, CallError> {
+        let Change {
+            request,
+            take_ownership,
+            ..
+        } = change;
+        let brokers = &self.context.brokers;
+        let apply = brokers.alter(&self.name, request, &self.me.uid, *take_ownership);
+        if !change.differences.iter().any(Difference::may_lose_records) {
+            return Ok(Guarded::Applied(apply.await?, String::new()));
+        }
+
+        let proposal = Proposal::AlterTopic {
+            topic: self.name.clone(),
+            settings: Box::new(request.clone()),
+            take_ownership: *take_ownership,
+        };
+        let owner_uid = (!take_ownership).then_some(self.me.uid.as_str());
+        brokers
+            .guarded(&proposal, owner_uid, self.topic.spec.allow_loss, apply)
+            .await
     }
 
     /// Logs a change that was applied, and publishes its Event.
@@ -142,8 +169,10 @@ impl Pass<'_> {
                 Outcome::Waiting(Obstacle::InsufficientBrokers, message),
                 Again::BackOff,
             ),
-            // The topic changed since it was observed, or another change is in progress, so retry.
+            // The topic changed since it was observed, another change is in progress, or the brokers
+            // are still being upgraded, so retry.
             ProblemCode::TopicOwned
+            | ProblemCode::RouteNotFound
             | ProblemCode::TopicExists
             | ProblemCode::TopicNotFound
             | ProblemCode::Conflict => Found::new(Outcome::Pending(message), Again::BackOff),

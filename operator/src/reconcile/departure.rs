@@ -19,6 +19,7 @@ use crate::status::Outcome;
 use pubsub_client::transport::CallError;
 use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::wire::error::ProblemCode;
+use pubsub_core::wire::preview::Proposal;
 use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -165,6 +166,14 @@ impl Pass<'_> {
                 .await;
         }
         let if_empty = self.topic.spec.deletion_policy == DeletionPolicy::DeleteIfEmpty;
+        let proposal = Proposal::DeleteTopic {
+            topic: self.name.clone(),
+        };
+        let effect = self
+            .context
+            .brokers
+            .effect(&proposal, Some(&self.me.uid))
+            .await;
         match self
             .context
             .brokers
@@ -173,11 +182,8 @@ impl Pass<'_> {
         {
             Ok(_) => {
                 info!(topic = %self.me, "topic deleted");
-                self.note(
-                    "Deleted",
-                    &format!("topic {} and its records were deleted", self.name),
-                )
-                .await;
+                let text = format!("topic {} and its records were deleted. {effect}", self.name);
+                self.note("Deleted", text.trim_end()).await;
                 self.let_go().await
             }
             Err(error) if if_empty && observed.controller && error.problem().is_none() => {

@@ -1,9 +1,11 @@
 //! The requests that a reconciliation pass sends to the Kubernetes API server.
 
+use super::Context;
 use super::Pass;
 use crate::crd::{FINALIZER, Topic, TopicStatus};
 use crate::owner::Owner;
 use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
 use kube::api::{Api, Patch, PatchParams};
@@ -119,14 +121,33 @@ impl Pass<'_> {
         self.publish(EventType::Warning, reason, note).await;
     }
 
-    /// Publishes an Event. A failure is only logged, because the Event merely reports something
-    /// that has already happened.
     async fn publish(&self, type_: EventType, reason: &str, note: &str) {
-        let event = event(type_, reason, note);
-        let object = self.topic.object_ref(&());
-        if let Err(error) = self.context.recorder.publish(&event, &object).await {
-            debug!(topic = %self.me, reason, %error, "event was not published");
-        }
+        publish(
+            self.context,
+            &self.topic.object_ref(&()),
+            type_,
+            reason,
+            note,
+        )
+        .await;
+    }
+}
+
+/// Publishes an Event. A failure is only logged, because the Event merely reports something that
+/// has already happened.
+pub(crate) async fn publish(
+    context: &Context,
+    object: &ObjectReference,
+    type_: EventType,
+    reason: &str,
+    note: &str,
+) {
+    if let Err(error) = context
+        .recorder
+        .publish(&event(type_, reason, note), object)
+        .await
+    {
+        debug!(object = object.name, reason, %error, "event was not published");
     }
 }
 

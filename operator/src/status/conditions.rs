@@ -77,6 +77,7 @@ fn obstacle(obstacle: Obstacle) -> &'static str {
         Obstacle::QuotaExceeded => "QuotaExceeded",
         Obstacle::ReadOnly => "ReadOnly",
         Obstacle::RetentionSuspended => "RetentionSuspended",
+        Obstacle::WouldLoseJobs => crate::brokers::preview::WOULD_LOSE_JOBS,
     }
 }
 
@@ -321,7 +322,8 @@ fn stalled(outcome: &Outcome) -> Verdict {
             verdict(TRUE, "RejectedByBroker", message)
         }
         Outcome::Waiting(
-            why @ (Obstacle::QuotaExceeded | Obstacle::RetentionSuspended),
+            why
+            @ (Obstacle::QuotaExceeded | Obstacle::RetentionSuspended | Obstacle::WouldLoseJobs),
             message,
         ) => verdict(TRUE, obstacle(*why), message),
         Outcome::NotEmpty(message) => verdict(TRUE, "NotEmpty", message),

@@ -178,6 +178,18 @@ fn rejected(text: String) -> QueueState {
     QueueState::Refused("RejectedByBroker", text)
 }
 
+/// Returns whether settings give one of a group's queues fewer jobs, or its dead letters less time.
+pub(super) fn narrows(settings: &WorkSettings, group: Option<&GroupStatus>) -> bool {
+    let mut queues = group.into_iter().flat_map(|group| &group.work);
+    queues.any(|queue| {
+        let mut filter = settings.filter.iter().flatten();
+        let retention = settings.dead_letter_retention_ms;
+        filter.any(|condition| !queue.filter.contains(condition))
+            || (settings.dead_letters.is_some_and(|it| it.is_own()) && !queue.dead_letters.is_own())
+            || retention.is_some_and(|ms| ms != queue.dead_letter_retention_ms.unwrap_or(0))
+    })
+}
+
 impl Wanted {
     /// Returns the status of the group's work queue on the topic, if the queue's settings match the
     /// spec.

@@ -108,3 +108,46 @@ async fn declared_kafka_settings_are_enforced_and_the_others_are_kept() {
         space.until("t", "Accepted", "False", "NotSupported").await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a control plane: make operator"]
+async fn a_retention_that_would_delete_unfinished_jobs_is_held_until_the_spec_allows_that() {
+    let space = space("held").await;
+    let cluster = CLUSTER.get().await;
+    let _operator = Operator::of(&space, "operator-0", &cluster, &[]);
+    let topic = unique("backlog");
+    let mut spec = json!({"topicName": topic, "retention": {"duration": "1h"}});
+    space.apply("t", &spec).await.unwrap();
+    space.ready("t").await;
+    let group = format!("/groups/{}", unique("workers"));
+    ask(&cluster, "PATCH", &group, &json!({"topic": topic})).await;
+    ask(
+        &cluster,
+        "POST",
+        &format!("/topics/{topic}/publish"),
+        &json!({"value": 1}),
+    )
+    .await;
+    let retention = async || {
+        ask(
+            &cluster,
+            "GET",
+            &format!("/admin/topics/{topic}"),
+            &json!(null),
+        )
+        .await["config"]["retention_ms"]
+            .clone()
+    };
+
+    spec["retention"]["duration"] = "1ms".into();
+    space.apply("t", &spec).await.unwrap();
+    space.until("t", "Stalled", "True", "WouldLoseJobs").await;
+    let told = space.event("t", "WouldLoseJobs").await;
+    assert!(told.contains("never gets 1 unfinished job"), "{told}");
+    assert_eq!(retention().await, 3_600_000);
+
+    spec["allowLoss"] = true.into();
+    space.apply("t", &spec).await.unwrap();
+    assert_eq!(space.event("t", "Effect").await, told);
+    assert_eq!(retention().await, 1);
+}

@@ -372,3 +372,42 @@ async fn a_subscription_with_a_pattern_configures_a_topic_that_is_created_later(
     let refused = apply(&space, "mailers", &spec).await.unwrap_err();
     assert!(format!("{refused:#}").contains("cannot be combined"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a control plane: make operator"]
+async fn a_filter_that_would_skip_unfinished_jobs_is_held_until_the_spec_allows_that() {
+    let space = space("narrowed").await;
+    let cluster = CLUSTER.get().await;
+    let _operator = Operator::of(&space, "operator-0", &cluster, &[]);
+    let (topic, group) = (unique("orders"), unique("mailers"));
+    space
+        .apply("t", &json!({"topicName": topic}))
+        .await
+        .unwrap();
+    let mut spec = json!({"topic": "t", "group": group});
+    apply(&space, "s", &spec).await.unwrap();
+    until(&space, "s", "Ready", |_| true).await;
+    ask(
+        &cluster,
+        "POST",
+        &format!("/topics/{topic}/publish"),
+        &json!({"key": "us-1", "value": 1}),
+    )
+    .await;
+
+    spec["filter"] = json!([{"prefix": "eu-"}]);
+    apply(&space, "s", &spec).await.unwrap();
+    until(&space, "s", "WouldLoseJobs", |_| true).await;
+    assert_ne!(
+        work(&cluster, &group, &topic).await["filter"],
+        spec["filter"]
+    );
+
+    spec["allowLoss"] = true.into();
+    apply(&space, "s", &spec).await.unwrap();
+    until(&space, "s", "Ready", |_| true).await;
+    assert_eq!(
+        work(&cluster, &group, &topic).await["filter"],
+        spec["filter"]
+    );
+}

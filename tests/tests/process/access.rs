@@ -586,9 +586,11 @@ const KNOWN: &[&str] = &[
     "GET /admin/transactions",
     "POST /admin/topics:batch",
 ];
-/// Operations that are not tested here, because they need an open transaction. The authorization
-/// matrix tests them.
-const ABORTS: &[&str] = &[
+/// Operations that are not tested here, because they need an open transaction, or the permissions of
+/// another operation. The authorization matrix tests them.
+const IN_MATRIX: &[&str] = &[
+    "POST /admin/preview",
+    "POST /admin/confirm",
     "POST /admin/transactions/{transactional_id}/abort",
     "POST /admin/transactions/abort",
 ];
@@ -742,7 +744,7 @@ async fn every_operation_is_done_for_those_who_may_and_for_nobody_else() {
     for operation in described {
         let listed = operations.iter().any(|(name, ..)| *name == operation);
         assert!(
-            listed || [OPEN, KNOWN, ABORTS].concat().contains(&&*operation),
+            listed || [OPEN, KNOWN, IN_MATRIX].concat().contains(&&*operation),
             "{operation} is in no list"
         );
     }

@@ -237,7 +237,7 @@ async fn settings_of_a_group_are_changed_and_shown() {
     let shown = text(&run(&cluster, &["group", "describe", &group]).await.stdout);
     for part in [
         "1, then to settings",
-        "2 minutes",
+        "ack wait      2m",
         "header:kind=order and key^=eu-",
         "new records only",
     ] {

@@ -482,7 +482,7 @@ async fn the_command_line_publishes_once_and_a_backup_keeps_the_window() {
     assert!(
         succeeds(&["topic", "describe", &name])
             .await
-            .contains("dedup window     3600000 ms")
+            .contains("dedup window     1h")
     );
     succeeds(&["topic", "alter", &name, "--dedup-window", "default"]).await;
     assert!(

@@ -2,6 +2,7 @@
 
 mod cost;
 mod counts;
+mod destructive;
 mod discard;
 mod faults;
 mod jobs;

@@ -134,6 +134,18 @@ pub struct TopicPatch {
 }
 
 impl TopicPatch {
+    /// Returns whether the change names a setting that can delete records or move keys, and so deserves a preview.
+    pub fn may_lose_records(&self) -> bool {
+        matches!(self.retention_ms, Some(Some(_)))
+            || matches!(self.retention_bytes, Some(Some(_)))
+            || self.retention_groups.is_some()
+            || self.keep_finished.is_some()
+            || self.follow_source_retention.is_some()
+            || self.compact.is_some()
+            || self.partitions.is_some()
+            || !self.kafka_settings.is_empty()
+    }
+
     /// Returns the settings that give a new topic the same configuration as `config`, except for
     /// the owner.
     pub fn like(config: &TopicConfig) -> Self {

@@ -166,6 +166,15 @@ plain_settings! {
 }
 
 impl WorkSettings {
+    /// Returns whether the change names a setting that can skip jobs or delete dead letters, and so deserves a preview.
+    pub fn may_lose_records(&self) -> bool {
+        self.filter
+            .as_ref()
+            .is_some_and(|filter| !filter.is_empty())
+            || self.dead_letters.is_some_and(|mode| mode.is_own())
+            || self.dead_letter_retention_ms.is_some()
+    }
+
     /// Returns a request that changes none of the work queue settings for `topic`.
     pub fn new(topic: impl Into<String>) -> Self {
         Self {

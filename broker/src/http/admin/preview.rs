@@ -4,15 +4,19 @@
 
 use super::remove::removed;
 use super::{Admin, altered};
+use crate::http::groups;
 use crate::service::admin::purge::purge_before;
+use crate::service::delayed::{cancel_all_delayed, cancel_delayed};
 use crate::service::error::ServiceResult;
 use crate::service::preview::{self, Plan};
+use crate::service::queue::settings::configure;
 use axum::Json;
 use axum::response::{IntoResponse, Response};
+use pubsub_core::wire::delayed::DelayedCancelled;
 use pubsub_core::wire::error::Problem;
 use pubsub_core::wire::preview::{Preview, Proposal};
 
-/// Shows what a purge, a reset, or a change or deletion of a topic would delete, skip or repeat.
+/// Shows what an operation would delete, skip or repeat.
 ///
 /// Nothing is changed. The request needs the permissions of the operation, and can fail with its errors.
 #[utoipa::path(
@@ -34,7 +38,8 @@ pub(crate) async fn preview(admin: Admin) -> ServiceResult<Json<Preview>> {
 #[utoipa::path(
     post, path = "/admin/confirm", operation_id = "confirm_operation", tag = "admin", request_body = Preview,
     responses(
-        (status = 200, description = "The response of the operation's own route", body = Value),
+        (status = 200, description = "The response of the operation's own route. For a replay: `group_id`, `topic`, `replay_id` \
+            and the number of `jobs`", body = Value),
         (status = 404, description = "TOPIC_NOT_FOUND, GROUP_NOT_FOUND", body = Problem),
         (status = 409, description = "CONFLICT: the operation would do more than the preview shows, so nothing was \
             changed", body = Problem),
@@ -55,5 +60,18 @@ pub(crate) async fn confirm(admin: Admin) -> ServiceResult<Response> {
             altered(admin, name, *settings, take_ownership).await
         }
         Plan::Delete(name) => removed(&admin, name, false).await,
+        Plan::Replay(replay) => Ok(Json(replay.apply(app, cx).await?).into_response()),
+        Plan::Configure(group, settings) => {
+            Ok(Json(configure(app, cx, group, *settings).await?).into_response())
+        }
+        Plan::DeleteGroup(group) => Ok(groups::deleted(app, cx, group).await?.into_response()),
+        Plan::CancelRequest(topic, id) => {
+            let count = cancel_delayed(app, cx, topic.as_str(), &id).await?;
+            Ok(Json(DelayedCancelled::new(topic.to_string(), count)).into_response())
+        }
+        Plan::CancelDelayed(topic, before) => {
+            let count = cancel_all_delayed(app, cx, topic.as_str(), Some(before)).await?;
+            Ok(Json(DelayedCancelled::new(topic.to_string(), count)).into_response())
+        }
     }
 }

@@ -3,7 +3,7 @@
 //! The task is a consumer of the dead-letter queue. It redrives the messages that return to the queue
 //! in which they failed. It sends a copy of any other, and only then deletes it.
 
-use super::fault::{Fault, Kind, Outcome};
+use super::fault::{Fault, Outcome};
 use super::message::{DEDUPLICATION_HEADER, ID_HEADER, id_of, text_of};
 use super::milliseconds;
 use super::send::DEDUPLICATION_WINDOW_MS;
@@ -18,15 +18,14 @@ use pubsub_core::filter::parse_headers;
 use pubsub_core::group::redrive::ADDED_HEADERS;
 use pubsub_core::group::work::dead_letters::{GROUP_HEADER, TOPIC_HEADER, is_dead_letter_in};
 use pubsub_core::group::work::{Receipt, Verdicts, WaitingFor};
-use pubsub_core::ids::Offset;
 use pubsub_core::sqs::ORIGIN_HEADER;
-use pubsub_core::sqs::moves::{INTERRUPTED, end, start};
+use pubsub_core::sqs::moves::{end, is_active, runner};
 use pubsub_core::wire::sqs::{MoveStatus, MoveTask};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::Duration;
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until};
+use uuid::Uuid;
 
 const BATCH_MESSAGES: u32 = 100;
 /// How long a batch stays invisible if the broker stops while it moves that batch.
@@ -43,16 +42,13 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// The failure of a task without a destination, if a message was not dead-lettered by a queue.
 const NO_SOURCE: &str = "CouldNotDetermineMessageSource";
 
-pub(super) struct Mover {
-    pub(super) app: App,
-    pub(super) cx: Context,
-    pub(super) source: Queue,
-    /// The topic that gets all messages, if the caller has named one.
-    pub(super) destination: Option<String>,
-    /// Only the messages before these offsets are moved. Otherwise one that fails again at once
-    /// would be moved forever.
-    pub(super) ends: Vec<Offset>,
-    pub(super) task: MoveTask,
+struct Mover {
+    app: App,
+    cx: Context,
+    source: Queue,
+    task: MoveTask,
+    /// Until then, an earlier run may hide the messages of its last batch.
+    hidden_until: Instant,
 }
 
 /// Where a message goes.
@@ -63,33 +59,55 @@ struct Route {
     is_return: bool,
 }
 
-/// Whether a task goes on, or stops with the code of its failure, if any.
-type Next = ControlFlow<Option<String>>;
+/// Why a broker stops running a task.
+enum Stop {
+    /// The task is over, with the code of its failure, if any.
+    Ended(Option<String>),
+    /// Another broker continues it.
+    HandedOver,
+}
+
+type Next = ControlFlow<Stop>;
+
+/// Runs a queue's active task until it ends, or until another broker takes it over.
+pub(super) async fn run(app: App, source: Queue, id: Uuid) {
+    match Mover::begin(app, source, id).await {
+        Ok(Some(mover)) => mover.run().await,
+        Ok(None) => {}
+        Err(fault) => tracing::debug!(error = fault.message, "a move task cannot begin yet"),
+    }
+}
 
 impl Mover {
-    /// Stores the task, and runs it in the background.
-    ///
-    /// # Cancel safety
-    /// Dropping the future stops neither.
-    pub(super) async fn start(self) -> Outcome<()> {
-        let (respond, response) = oneshot::channel();
-        tokio::spawn(async move {
-            let add = |tasks: &mut Vec<MoveTask>| match start(tasks, &self.task) {
-                true => Ok(()),
-                false => Err(Kind::InvalidParameterValue
-                    .because("there is already a task running for this source queue")),
-            };
-            let stored = moves::change(&self.app, &self.cx, &self.source, add).await;
-            let may_be_stored = stored.as_ref().err().is_none_or(|it| it.kind.is_retried());
+    async fn begin(app: App, source: Queue, id: Uuid) -> Outcome<Option<Self>> {
+        let count_run = |tasks: &mut Vec<MoveTask>| -> Outcome<Option<MoveTask>> {
+            let task = tasks
+                .iter_mut()
+                .find(|task| task.id == id && is_active(task));
+            Ok(task.map(|task| {
+                task.runs += 1;
+                task.clone()
+            }))
+        };
+        let Some(mut task) = moves::change(&app, &SYSTEM, &source, count_run).await? else {
+            return Ok(None);
+        };
 
-            // A client that has disconnected needs no response.
-            let _ = respond.send(stored);
-            if may_be_stored {
-                self.run().await;
-            }
-        });
-        let lost = |_| Err(Kind::InternalError.because("the broker is stopping"));
-        response.await.unwrap_or_else(lost)
+        let mut hidden_until = Instant::now();
+        if task.runs > 1 {
+            hidden_until += Duration::from_millis(BATCH_TIMEOUT_MS);
+            // The earlier run has not reported its last seconds.
+            let remaining = moves::stored_messages(&app, &source).await?;
+            task.moved = task.moved.max(task.to_move.saturating_sub(remaining));
+        }
+        let cx = moves::context(&app, &task);
+        Ok(Some(Self {
+            app,
+            cx,
+            source,
+            task,
+            hidden_until,
+        }))
     }
 
     async fn run(mut self) {
@@ -98,7 +116,8 @@ impl Mover {
         let failure = loop {
             match self.step().await {
                 Ok(ControlFlow::Continue(())) => failures = 0,
-                Ok(ControlFlow::Break(failure)) => break failure,
+                Ok(ControlFlow::Break(Stop::Ended(failure))) => break failure,
+                Ok(ControlFlow::Break(Stop::HandedOver)) => return,
                 Err(fault) if fault.kind.is_retried() && failures < ATTEMPTS_MAX => {
                     failures += 1;
                     sleep(PAUSE).await;
@@ -129,10 +148,14 @@ impl Mover {
         }
     }
 
+    fn is_own(&self, stored: &MoveTask) -> bool {
+        (stored.id, stored.runs) == (self.task.id, self.task.runs)
+    }
+
     /// Stores the task's progress, and the changes of `edit`.
     async fn report(&self, edit: impl Fn(&mut MoveTask)) -> Outcome<()> {
         let update = |tasks: &mut Vec<MoveTask>| -> Outcome<()> {
-            if let Some(task) = tasks.iter_mut().find(|task| task.id == self.task.id) {
+            if let Some(task) = tasks.iter_mut().find(|task| self.is_own(task)) {
                 task.moved = self.task.moved;
                 edit(task);
             }
@@ -143,10 +166,18 @@ impl Mover {
 
     /// Moves one batch, and takes as long as the task's rate requires.
     async fn step(&mut self) -> Outcome<Next> {
-        let tasks = moves::list(&self.app, &self.source).await?;
-        let is_wanted = |it: &MoveTask| it.id == self.task.id && it.status == MoveStatus::Running;
-        if self.app.is_stopping() || !tasks.iter().any(is_wanted) {
-            return Ok(ControlFlow::Break(Some(INTERRUPTED.to_owned())));
+        let source = moves::refreshed(&self.app, &self.source).await?;
+        let own = source
+            .sqs()
+            .move_tasks
+            .iter()
+            .find(|task| self.is_own(task));
+        match own
+            .filter(|_| runner(&source.topic.entry) == Some(self.app.id) && !self.app.is_stopping())
+        {
+            Some(task) if task.status == MoveStatus::Running => {}
+            Some(_) => return Ok(ControlFlow::Break(Stop::Ended(None))),
+            None => return Ok(ControlFlow::Break(Stop::HandedOver)),
         }
 
         let started = Instant::now();
@@ -159,7 +190,7 @@ impl Mover {
         };
         let delivery = sqs::receive(&self.app, &self.cx, &self.source, wanted).await?;
         let (jobs, newer): (Vec<&Job>, Vec<&Job>) = delivery.jobs.iter().partition(|job| {
-            let end = self.ends.get(job.receipt.partition as usize);
+            let end = self.task.ends.get(job.receipt.partition as usize);
             end.is_none_or(|end| job.receipt.offset < *end)
         });
 
@@ -175,15 +206,16 @@ impl Mover {
             ..Verdicts::default()
         };
         self.settle(verdicts).await?;
-        if let ControlFlow::Break(failure) = outcome? {
-            return Ok(ControlFlow::Break(failure));
+        if let ControlFlow::Break(stop) = outcome? {
+            return Ok(ControlFlow::Break(stop));
         }
 
         let is_drained = jobs.is_empty()
+            && started >= self.hidden_until
             && newer.len() < wanted.jobs_max as usize
             && delivery.worked.waiting_for != Some(WaitingFor::Unknown);
         if is_drained || self.task.moved >= self.task.to_move {
-            return Ok(ControlFlow::Break(None));
+            return Ok(ControlFlow::Break(Stop::Ended(None)));
         }
         if let Some(rate) = rate {
             let count = u32::try_from(jobs.len()).unwrap_or(BATCH_MESSAGES);
@@ -212,7 +244,7 @@ impl Mover {
         let mut next = ControlFlow::Continue(());
         for job in jobs {
             let Some(route) = self.route(job) else {
-                next = ControlFlow::Break(Some(NO_SOURCE.to_owned()));
+                next = ControlFlow::Break(Stop::Ended(Some(NO_SOURCE.to_owned())));
                 break;
             };
             routes.entry(route).or_default().push(job);
@@ -255,7 +287,7 @@ impl Mover {
                 && text_of(&headers, GROUP_HEADER) == Some(*topic)
         });
 
-        let topic = self.destination.as_deref().or(failed_in)?;
+        let topic = self.task.destination.as_deref().or(failed_in)?;
         Some(Route {
             topic: topic.to_owned(),
             is_return: failed_in == Some(topic),

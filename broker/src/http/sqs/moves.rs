@@ -1,13 +1,11 @@
 //! The actions on move tasks.
 
 use super::fault::{Fault, Kind, Outcome};
-use super::mover::Mover;
 use super::{SqsCall, required, respond, within};
 use crate::service::access::authorization::Requires;
-use crate::service::context::Context;
 use crate::service::queue::sqs::{self, Queue, admin, moves};
 use axum::response::Response;
-use pubsub_core::sqs::moves::cancel;
+use pubsub_core::sqs::moves::{cancel, start};
 use pubsub_core::wire::sqs::{MOVE_TASKS_MAX, MoveStatus, MoveTask};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -55,23 +53,17 @@ impl SqsCall<'_> {
             destination = Some(queue.name().to_owned());
         }
 
-        let (mut task, ends) = moves::plan(app, cx, &source).await?;
+        let mut task = moves::plan(app, cx, &source).await?;
         task.destination_arn = destination_arn;
+        task.destination = destination;
         task.messages_per_second = rate;
-        let handle = handle(&source, &task);
-        let mover = Mover {
-            app: app.clone(),
-            cx: Context {
-                connection: None,
-                ..cx.clone()
-            },
-            source,
-            destination,
-            ends,
-            task,
+        let add = |tasks: &mut Vec<MoveTask>| match start(tasks, &task) {
+            true => Ok(()),
+            false => Err(Kind::InvalidParameterValue
+                .because("there is already a task running for this source queue")),
         };
-        mover.start().await?;
-        respond(&json!({"TaskHandle": handle}))
+        moves::change(app, cx, &source, add).await?;
+        respond(&json!({"TaskHandle": handle(&source, &task)}))
     }
 
     pub(super) async fn cancel_move(&self, input: Input) -> Outcome<Response> {
@@ -101,7 +93,7 @@ impl SqsCall<'_> {
         let count = within("MaxResults", input.max_results, 1..=most)?.unwrap_or(1);
         let source = self.queue_of_arn("SourceArn", &input.source_arn).await?;
 
-        let tasks = moves::list(self.app, &source).await?;
+        let tasks = &source.sqs().move_tasks;
         let describe = |task: &MoveTask| {
             let is_running = task.status == MoveStatus::Running;
             let mut entry = json!({

@@ -4,7 +4,7 @@ use super::account::Account;
 use super::fault::{Kind, Outcome};
 use super::{SqsCall, required, respond, respond_empty, within};
 use crate::service::queue::sqs::admin::{self, Settings};
-use crate::service::queue::sqs::{self, Queue};
+use crate::service::queue::sqs::{self, Queue, deletion};
 use axum::response::Response;
 use pubsub_core::wire::sqs::is_fifo;
 use serde::Deserialize;
@@ -72,8 +72,8 @@ impl SqsCall<'_> {
                 self.change_tags(&input, |all| all.retain(|it, _| !names.contains(it)))
                     .await?;
             }
-            "PurgeQueue" => admin::purge(app, cx, &self.named_topic(&input)?).await?,
-            "DeleteQueue" => admin::delete(app, cx, &self.named_topic(&input)?).await?,
+            "PurgeQueue" => deletion::purge(app, cx, &self.named_topic(&input)?).await?,
+            "DeleteQueue" => deletion::delete(app, cx, &self.named_topic(&input)?).await?,
 
             "AddPermission" | "RemovePermission" => {
                 self.current_queue(&input).await?;

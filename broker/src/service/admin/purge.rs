@@ -169,6 +169,9 @@ pub(in crate::service) async fn plan(
             .map(|at| at.partition..at.partition + 1)?,
     };
     let Some(ms) = request.before_ms else {
+        if request.by_created {
+            return Err(fault("by_created needs before_ms".to_owned()));
+        }
         return Ok(partitions
             .map(|partition| (partition, request.before_offset))
             .collect());
@@ -186,8 +189,12 @@ pub(in crate::service) async fn plan(
         );
         return Err(fault(msg.to_lowercase()));
     }
+    let start = match request.by_created {
+        true => Start::Created(ms),
+        false => Start::Timestamp(ms),
+    };
     let searches = futures::stream::iter(partitions).map(|partition| async move {
-        let found = find_offset(service, topic, partition, Start::Timestamp(ms)).await;
+        let found = find_offset(service, topic, partition, start).await;
         found.map(|offset| (partition, Some(offset)))
     });
     searches.buffered(PARTITIONS_AT_ONCE).try_collect().await

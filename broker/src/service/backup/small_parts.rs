@@ -23,6 +23,7 @@ pub(super) fn split(all: &mut Vec<Progress>) {
         let contents = ranges.chain(retries.map(|retry| (vec![], vec![retry])));
         for (part, (acknowledged, retries)) in (1..).zip(contents) {
             let mut entry = first.clone();
+            (entry.cancelled, entry.replays) = Default::default();
             (entry.part, entry.acknowledged, entry.retries) = (part, acknowledged, retries);
             later.push(entry);
         }

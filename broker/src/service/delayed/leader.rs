@@ -7,7 +7,9 @@ use crate::service::error::{ServiceError, ServiceResult, append, unavailable};
 use crate::service::router::Operation;
 use crate::service::router::reply::WithBatches;
 use pubsub_core::delay::Cancelled;
-use pubsub_core::delay::listing::{Cancel, Discard, Found, List, Read, Summary};
+use pubsub_core::delay::listing::{
+    Cancel, CancelSelected, CountSelected, Discard, Found, List, Read, Summary,
+};
 use pubsub_core::ids::{TopicId, TopicPartition};
 use pubsub_core::peer::request::{Delayed, DelayedQuery, Request};
 use pubsub_core::wire::error::ProblemCode;
@@ -83,7 +85,35 @@ impl Operation for Query<Cancel> {
 
     async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
         let Self(source, topic, Cancel(id)) = self;
-        let question = |reply| Question::Cancel { topic, id, reply };
+        Query(source, topic, CancelSelected(id.into()))
+            .run(service)
+            .await
+    }
+}
+
+impl Operation for Query<CountSelected> {
+    type Reply = u64;
+    const TIMEOUT: Duration = PEER_WAIT;
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let Self(source, topic, CountSelected(selection)) = self;
+        let question = |reply| Question::CountSelected(topic, selection, reply);
+        let count = ask_as_leader(service, source, question).await?;
+        count.ok_or_else(|| service.no_leader(source))
+    }
+}
+
+impl Operation for Query<CancelSelected> {
+    type Reply = Cancelled;
+    const TIMEOUT: Duration = PEER_WAIT;
+
+    async fn run(self, service: &Service) -> ServiceResult<Self::Reply> {
+        let Self(source, topic, CancelSelected(selection)) = self;
+        let question = |reply| Question::Cancel {
+            topic,
+            selection,
+            reply,
+        };
         let result = ask_as_leader(service, source, question).await?;
         let result = result.ok_or_else(unconfirmed)?;
         result.map_err(|error| append(&error, source.partition))

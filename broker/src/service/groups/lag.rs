@@ -6,6 +6,7 @@ use crate::service::error::{ServiceResult, unavailable};
 use crate::service::topics::Topic;
 use pubsub_core::group::GroupDescription;
 use pubsub_core::ids::{GroupId, TopicPartition};
+use pubsub_core::peer::messages::PartitionEnds;
 use pubsub_core::wire::work::LagTotal;
 
 /// Returns the total lag over all partitions. For a group that does not exist yet, every record
@@ -45,21 +46,36 @@ pub(in crate::service) async fn in_topic(
 ) -> ServiceResult<u64> {
     // Read the end offsets after the group's progress. Otherwise the group could advance past end
     // offsets that are already outdated, and the lag would appear too low.
+    Ok(description.lag(leader_ends(service, topic, "lag").await?.iter()))
+}
+
+/// Returns the watermarks of each partition. `subject` names what is unknown without them.
+///
+/// # Errors
+/// 503 if a leader does not respond.
+pub(in crate::service) async fn leader_ends(
+    service: &Service,
+    topic: &Topic,
+    subject: &str,
+) -> ServiceResult<Vec<PartitionEnds>> {
     let partitions = (0..topic.partitions()).map(|partition| TopicPartition {
         topic: topic.id,
         partition,
     });
-    let ends = service
+    let mut ends = service
         .broker
         .ends()
         .of_leaders(partitions.clone().collect())
         .await;
-    if let Some(missing) = partitions.into_iter().find(|at| !ends.contains_key(at)) {
+
+    let missing = |at: TopicPartition| {
         let detail = format!(
-            "the lag is unknown, because partition {} of topic {} has no leader that responds; try again",
-            missing.partition, topic.name
+            "the {subject} is unknown, because partition {} of topic {} has no leader that responds; try again",
+            at.partition, topic.name
         );
-        return Err(unavailable(detail).partition(missing.partition));
-    }
-    Ok(description.lag(ends.values()))
+        unavailable(detail).partition(at.partition)
+    };
+    partitions
+        .map(|at| ends.remove(&at).ok_or_else(|| missing(at)))
+        .collect()
 }

@@ -158,7 +158,7 @@ fn start_of(to: &ResetTo) -> ServiceResult<Start> {
             "the largest possible offset is {}",
             i64::MAX
         ))),
-        Start::Offset(_) | Start::Earliest | Start::Latest | Start::Timestamp(_) => Ok(start),
+        _ => Ok(start),
     }
 }
 

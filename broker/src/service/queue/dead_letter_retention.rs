@@ -7,7 +7,6 @@ use crate::service::groups::coordinator::coordinator_deadline;
 use crate::service::queue::dead_letters::dead_letter_topic;
 use crate::service::topics::Topic;
 use crate::service::{Service, admin};
-use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::feature::Feature;
 use pubsub_core::group::work::DeadLetters;
 use pubsub_core::group::work::warnings::{self, Before};
@@ -34,15 +33,7 @@ impl RetentionChange {
         chosen: Option<&DeadLetters>,
         retention_ms: u64,
     ) -> ServiceResult<Self> {
-        let named = match chosen {
-            Some(DeadLetters::Named(name)) => Some(name.clone()),
-            Some(DeadLetters::Usual) => None,
-            None => configured_topic(service, group, source).await?,
-        };
-
-        // The topic can hold the dead letters of other groups, so using the queue is not enough.
-        let default = format!("{}{DEAD_LETTERS}", source.name);
-        cx.may_manage_topic(named.as_ref().map_or(default.as_str(), TopicName::as_str))?;
+        let named = authorize(service, cx, group, source, chosen).await?;
         service
             .require_level(
                 Feature::GroupRetention,
@@ -76,15 +67,40 @@ impl RetentionChange {
 
     /// Changes the topic. Call this last, so that a rejected request deletes no dead letters.
     pub(super) async fn apply(self, service: &Service, cx: &Context) -> ServiceResult<()> {
-        let alter = TopicChange::Alter {
-            settings: TopicPatch::default().with_retention_ms(Some(self.retention_ms)),
-            take_ownership: false,
-        };
+        let alter = alteration(self.retention_ms.unwrap_or_default());
         let change = Change::topic(self.topic, None, alter);
 
         // The queue's other settings have changed by now.
         let changed = admin::change(service, cx, change, coordinator_deadline()).await;
         changed.map(drop).map_err(ServiceError::perhaps_done)
+    }
+}
+
+/// Checks that the caller may change a queue's dead-letter topic, and returns that topic unless it is
+/// the default. `chosen` is the one that the same request sets.
+pub(in crate::service) async fn authorize(
+    service: &Service,
+    cx: &Context,
+    group: &GroupId,
+    source: &Topic,
+    chosen: Option<&DeadLetters>,
+) -> ServiceResult<Option<TopicName>> {
+    let named = match chosen {
+        Some(DeadLetters::Named(name)) => Some(name.clone()),
+        Some(DeadLetters::Usual) => None,
+        None => configured_topic(service, group, source).await?,
+    };
+    // The topic can hold the dead letters of other groups, so using the queue is not enough.
+    cx.may_manage_topic(&source.dead_letter_name(named.as_ref()))?;
+    Ok(named)
+}
+
+/// Returns the change of the dead-letter topic for a value of the setting.
+pub(in crate::service) fn alteration(retention_ms: u64) -> TopicChange {
+    let retention_ms = (retention_ms > 0).then_some(retention_ms);
+    TopicChange::Alter {
+        settings: TopicPatch::default().with_retention_ms(Some(retention_ms)),
+        take_ownership: false,
     }
 }
 

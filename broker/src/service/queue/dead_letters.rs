@@ -90,10 +90,7 @@ pub(crate) async fn dead_letter_topic(
     source: &Topic,
     named: Option<&TopicName>,
 ) -> ServiceResult<Topic> {
-    let name = named.map_or_else(
-        || format!("{}{DEAD_LETTERS}", source.name),
-        ToString::to_string,
-    );
+    let name = source.dead_letter_name(named);
     match service.topic(&SYSTEM, &name).await {
         Err(error) if error.code() == ProblemCode::TopicNotFound => {
             let config = &source.entry.config;

@@ -6,11 +6,11 @@ use crate::service::limits::memory::Lease;
 use crate::service::read::fetch::{Cursor, Reading, WAIT_MAX};
 use crate::service::read::page::Indexed;
 use pubsub_core::group::redrive::{as_job, letter_partition};
-use pubsub_core::group::work::{Receipt, Verdicts, Worked};
+use pubsub_core::group::work::{Receipt, Verdicts, Worked, as_replayed};
 use pubsub_core::ids::{LeaderEpoch, Offset};
 use pubsub_core::limits::{POLL_BYTES_MAX, POLL_RECORDS_MAX};
 use pubsub_core::quota::Rate;
-use pubsub_core::record::{FRAME_BYTES, Record};
+use pubsub_core::record::{Batch, BatchError, FRAME_BYTES, Record};
 use pubsub_core::wire::formats::Formats;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -90,6 +90,7 @@ pub(super) async fn read(taking: &Taking, worked: &Worked) -> ReadJobs {
     // If no memory could be reserved, `bytes_max` is 0, and all records are returned to the queue.
     let (lease, bytes_max) = reservation.unwrap_or_default();
 
+    let replays = BTreeMap::from_iter(worked.replays.iter().copied());
     let mut jobs = Vec::new();
     let mut undelivered = Verdicts::default();
     let mut response_bytes = 0;
@@ -122,7 +123,9 @@ pub(super) async fn read(taking: &Taking, worked: &Worked) -> ReadJobs {
                     + record.headers.len()
                     + record.value.len();
                 let copy = if letter_partition(job.receipt.partition).is_some() {
-                    redriven(&record, page.leader_epoch)
+                    page_of(as_job(&record, None, record.offset), page.leader_epoch)
+                } else if let Some(replay) = replays.get(&job.receipt.delivery) {
+                    page_of(as_replayed(&record, None, Some(*replay)), page.leader_epoch)
                 } else if keeps_page {
                     None
                 } else {
@@ -162,10 +165,10 @@ pub(super) async fn read(taking: &Taking, worked: &Worked) -> ReadJobs {
     }
 }
 
-/// Returns a page with the job of a dead letter, or `None` if only the dead letter itself fits.
-fn redriven(letter: &Record<'_>, leader_epoch: LeaderEpoch) -> Option<Indexed> {
-    let job = as_job(letter, None, letter.offset).ok()?;
-    let reach = letter.offset..letter.offset + 1;
+/// Returns a page with a job that has got a header, or `None` if only its stored record fits.
+fn page_of(job: Result<Batch, BatchError>, leader_epoch: LeaderEpoch) -> Option<Indexed> {
+    let job = job.ok()?;
+    let reach = job.base_offset()..job.end_offset();
     Some(Indexed::new(reach, leader_epoch, vec![job]))
 }
 

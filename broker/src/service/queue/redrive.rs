@@ -8,9 +8,10 @@ mod originals;
 mod source;
 
 use crate::service::Service;
-use crate::service::context::Context;
+use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::groups::coordinator::{audited, coordinator_deadline};
+use crate::service::topics::Topic;
 use cursor::Position;
 use pubsub_core::feature::Feature;
 use pubsub_core::group::redrive::{Excluded, Exclusion, Marks, Plan};
@@ -99,6 +100,32 @@ async fn run(
     }
     .run()
     .await
+}
+
+/// Returns the offsets of a queue's dead letters that are not pending, for each partition of
+/// `dead_letters`.
+pub(in crate::service) async fn not_pending(
+    service: &Service,
+    group: &GroupId,
+    topic: &Topic,
+    dead_letters: &Topic,
+) -> ServiceResult<Vec<Marks>> {
+    let source = Source {
+        service,
+        cx: &SYSTEM,
+        group,
+        topic: topic.clone(),
+        dead_letters: dead_letters.clone(),
+    };
+    let partitions = 0..dead_letters.partitions();
+    let mut redriven = source.marks(vec![0; partitions.len()]).await?;
+    let excluded = source.excluded().await?;
+
+    let settled = |partition| {
+        let redriven = redriven.remove(&partition).unwrap_or_default();
+        excluded.of(partition).with(redriven.spans())
+    };
+    Ok(partitions.map(settled).collect())
 }
 
 fn selection(ids: &[DeadLetterId]) -> ServiceResult<Selection> {

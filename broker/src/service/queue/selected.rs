@@ -3,7 +3,7 @@
 mod resolved;
 
 pub(in crate::service) use resolved::ResolvedTakes;
-pub(super) use resolved::resolve;
+pub(in crate::service) use resolved::resolve;
 
 use super::{
     COORDINATOR_WAIT, Delivery, Taking, UNREAD_PAUSE, next_wait_ms, no_result, receipts_of,

@@ -1,6 +1,7 @@
 //! Work queues as SQS clients use them: by one name, for a topic and its group.
 
 pub(crate) mod admin;
+pub(crate) mod deletion;
 pub(crate) mod moves;
 
 use super::{Delivery, Job, mark_ambiguous, take_or_receive, work};
@@ -28,14 +29,15 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    /// Returns a topic's queue, even if its creation is pending.
-    fn of(topic: Topic) -> Option<Self> {
+    /// Returns a topic's queue, even if its creation or its deletion is pending.
+    pub(crate) fn of(topic: Topic) -> Option<Self> {
         let group = group_of(&topic.entry)?;
         Some(Self { topic, group })
     }
 
     fn ready(topic: Topic) -> Option<Self> {
-        Self::of(topic).filter(|queue| queue.sqs().pending.is_none())
+        Self::of(topic)
+            .filter(|queue| queue.sqs().pending.is_none() && queue.sqs().deleted_before.is_none())
     }
 
     fn in_image(image: &Image, name: &str) -> Option<Self> {

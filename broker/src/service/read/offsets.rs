@@ -4,12 +4,14 @@ use crate::clock::trusted_ms;
 use crate::cluster::time_search::first_since;
 use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};
-use crate::service::error::{ServiceResult, topic_not_found, unreadable};
+use crate::service::error::{ServiceResult, topic_not_found, unavailable, unreadable};
 use crate::service::read::fetch::{Cursor, Reading, WAIT_MAX, candidates, nobody};
 use crate::service::router::Operation;
 use crate::service::router::attempts::{Attempts, Destination};
 use crate::service::topics::Topic;
 use futures::future::try_join_all;
+use pubsub_core::feature::Feature;
+use pubsub_core::grammar::Grammar;
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use pubsub_core::isolation::Isolation;
 use pubsub_core::partition::Epochs;
@@ -17,13 +19,8 @@ use pubsub_core::peer::Start;
 use pubsub_core::peer::messages::PartitionEnds;
 use pubsub_core::peer::request::{ListEpochs, ListOffset, SearchTime};
 use pubsub_core::record::timestamps::{TimeQuery, Timestamped};
-use pubsub_core::wire::moment::{Unit, time_meant};
 use std::time::Duration;
 use tokio::time::Instant;
-
-/// The error message for an invalid start position. It lists the accepted forms.
-const STARTS: &str = "use earliest, latest, an offset, timestamp:<ms> or an RFC 3339 time such as \
-    2026-05-01T09:00:00Z";
 
 /// The leader's view of a partition. Only a caller who may read the partition can obtain one.
 pub(crate) struct LeaderView {
@@ -49,37 +46,18 @@ impl LeaderView {
 /// # Errors
 /// A message that describes the valid input.
 pub(crate) fn parse_start(text: &str) -> Result<Start, String> {
-    match text {
-        "earliest" | "beginning" => return Ok(Start::Earliest),
-        "latest" | "end" => return Ok(Start::Latest),
-        _ => {}
-    }
-    if let Some(ms) = text.strip_prefix("timestamp:") {
-        let ms = ms.parse().map_err(|_| STARTS)?;
-        return match time_meant(i128::from(ms)) {
-            Some((unit, meant)) if unit != Unit::Milliseconds => Err(format!(
-                "the timestamp appears to be in {unit:?}, but it must be in milliseconds since \
-                    1970: use timestamp:{meant}"
-            )
-            .to_lowercase()),
-            Some(_) | None => Ok(Start::Timestamp(ms)),
-        };
-    }
-    // Rust would parse `+1` as offset 1, although it looks like a step forward.
-    if text.starts_with(['+', '-']) {
-        return Err(format!("an offset cannot have a sign: {STARTS}"));
-    }
-    if let Ok(offset) = text.parse() {
-        return Ok(Start::Offset(offset));
-    }
+    let grammar = Grammar::new(trusted_ms(), None);
     // In a query string, the `+` of a time zone is decoded as a space unless it was written as %2B.
-    let blank = || {
-        text.rsplit_once(' ')
-            .and_then(|(time, zone)| format!("{time}+{zone}").parse().ok())
+    let with_plus = |error| {
+        let zoned = text.rsplit_once(' ').filter(|(time, _)| time.contains(':'));
+        let parsed = zoned.map(|(time, zone)| grammar.position(&format!("{time}+{zone}")));
+        parsed.and_then(Result::ok).ok_or(error)
     };
-    let time: Option<jiff::Timestamp> = text.parse().ok().or_else(blank);
-    time.map(|time| Start::Timestamp(time.as_millisecond()))
-        .ok_or_else(|| STARTS.to_owned())
+    let position = grammar.position(text).or_else(with_plus)?;
+    match position.partition {
+        Some(_) => Err("give the partition and the offset separately".to_owned()),
+        None => Ok(position.start),
+    }
 }
 
 /// Refuses a reader's start in the future, because it would get the records before that time.
@@ -87,23 +65,15 @@ pub(crate) fn parse_start(text: &str) -> Result<Start, String> {
 /// # Errors
 /// A message that says how far ahead the time is.
 pub(crate) fn has_passed(start: Start) -> Result<Start, String> {
-    const CLOCKS_DIFFER_MS: i64 = 60_000;
-    let ahead_ms = match start {
-        Start::Timestamp(ms) => ms.saturating_sub(trusted_ms()),
-        Start::Offset(_) | Start::Earliest | Start::Latest => 0,
-    };
-    if ahead_ms > CLOCKS_DIFFER_MS {
-        let minutes = ahead_ms / 60_000;
-        return Err(format!(
-            "the time is {minutes} min in the future: check its time zone, or use latest"
-        ));
-    }
-    Ok(start)
+    Grammar::new(trusted_ms(), None).has_passed(start)
 }
 
 /// Returns whether the offset of a start position depends on the replica's high watermark.
 fn depends_on_end(start: Start) -> bool {
-    matches!(start, Start::Latest | Start::Timestamp(_))
+    matches!(
+        start,
+        Start::Latest | Start::Timestamp(_) | Start::Created(_)
+    )
 }
 
 /// Resolves the start position of `reading`. If a replica caught up with its leader for that,
@@ -154,6 +124,14 @@ async fn offset_without_catching_up(
             let found = first_since(&service.store, tp, log_start..end, ms).await;
             found.map_err(|error| unreadable(&error))
         }
+        Start::Created(_) if log_start >= end => Ok(end),
+        Start::Created(ms) => {
+            let search = service
+                .store
+                .search_time(tp, log_start..end, TimeQuery::AtOrAfter(ms));
+            let found = search.await.map_err(|error| unreadable(&error))?;
+            Ok(found.map_or(end, |record| record.offset))
+        }
     }
 }
 
@@ -193,6 +171,11 @@ async fn resolve(
 ) -> ServiceResult<(Offset, BrokerId)> {
     if let Start::Offset(offset) = start {
         return Ok((offset, service.id));
+    }
+    if matches!(start, Start::Created(_)) && !service.all_support(Feature::Release0_6) {
+        return Err(unavailable(
+            "created: cannot be used until all brokers are upgraded",
+        ));
     }
     let tp = TopicPartition {
         topic: topic.id,
@@ -486,6 +469,7 @@ mod tests {
         );
         for text in [
             "2026-05-01T09:00:00",
+            "2:12503",
             "-1",
             "+1",
             "soon",
@@ -494,25 +478,6 @@ mod tests {
         ] {
             assert!(parse_start(text).is_err(), "{text}");
         }
-    }
-
-    #[test]
-    fn a_time_in_another_unit_is_refused_with_the_one_that_was_meant() {
-        for (number, unit) in [
-            ("1797646553", "seconds"),
-            ("1797646553000000", "microseconds"),
-            ("1797646553000000000", "nanoseconds"),
-        ] {
-            let said = parse_start(&format!("timestamp:{number}")).unwrap_err();
-            assert!(
-                said.contains(unit) && said.ends_with("timestamp:1797646553000"),
-                "{said}"
-            );
-        }
-        assert_eq!(
-            parse_start("timestamp:1797646553000"),
-            Ok(Start::Timestamp(1_797_646_553_000))
-        );
     }
 
     #[test]
@@ -525,17 +490,5 @@ mod tests {
             said.contains("ends at offset 12") && said.contains("timestamp:1797646553000"),
             "{said}"
         );
-    }
-
-    #[test]
-    fn a_start_is_passed_on_as_it_was_meant() {
-        for start in [
-            Start::Offset(3),
-            Start::Earliest,
-            Start::Latest,
-            Start::Timestamp(-7),
-        ] {
-            assert_eq!(parse_start(&start.to_string()), Ok(start));
-        }
     }
 }

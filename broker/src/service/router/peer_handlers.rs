@@ -90,6 +90,8 @@ async fn dispatch(service: &Service, request: Request) -> Vec<u8> {
         Request::TenantUsage => serve(service, request::TenantUsage).await,
         Request::Delayed(Delayed(at, topic, query)) => match query {
             DelayedQuery::Cancel(it) => serve(service, Query(at, topic, it)).await,
+            DelayedQuery::CancelSelected(it) => serve(service, Query(at, topic, it)).await,
+            DelayedQuery::CountSelected(it) => serve(service, Query(at, topic, it)).await,
             DelayedQuery::Discard(it) => serve(service, Query(at, topic, it)).await,
             DelayedQuery::List(it) => serve(service, Query(at, topic, it)).await,
             DelayedQuery::Read(it) => serve(service, Query(at, topic, it)).await,

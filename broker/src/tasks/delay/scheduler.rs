@@ -277,8 +277,15 @@ impl Scheduler {
                 Question::Cancel { topic, reply, .. } if !self.accepts(topic, None) => {
                     _ = reply.send(Err(AppendError::ReadOnly));
                 }
-                Question::Cancel { topic, id, reply } => {
-                    requests.push((topic, id));
+                Question::CountSelected(topic, selection, reply) => {
+                    _ = reply.send(pending.count(topic, selection));
+                }
+                Question::Cancel {
+                    topic,
+                    selection,
+                    reply,
+                } => {
+                    requests.push((topic, selection));
                     replies.push(reply);
                 }
             }

@@ -11,6 +11,7 @@ use base64::prelude::BASE64_STANDARD;
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use pubsub_client::trace::TraceContext;
 use pubsub_client::work::TakenRecord;
+use pubsub_core::group::work::REPLAY_HEADER;
 use pubsub_core::wire::client::ReadRecord;
 use serde_json::value::RawValue;
 use sha2::{Digest, Sha256};
@@ -87,10 +88,15 @@ impl Event {
 }
 
 /// Derives the delivery id from the record's topic, partition, offset and timestamp. The timestamp
-/// keeps ids unique if a topic is deleted and recreated.
+/// keeps ids unique if a topic is deleted and recreated. A replay gets another id, because the
+/// endpoint would otherwise drop it as a duplicate.
 fn delivery_id(topic: &str, record: &ReadRecord) -> String {
+    let replay = headers_of(record)
+        .get(REPLAY_HEADER)
+        .map(|id| format!("/{id}"))
+        .unwrap_or_default();
     let hash = Sha256::digest(format!(
-        "{topic}/{}/{}/{}",
+        "{topic}/{}/{}/{}{replay}",
         record.partition, record.offset, record.ts_ms
     ));
     hash.iter()
@@ -99,11 +105,14 @@ fn delivery_id(topic: &str, record: &ReadRecord) -> String {
         .collect()
 }
 
+fn headers_of(record: &ReadRecord) -> BTreeMap<String, &RawValue> {
+    serde_json::from_str(record.headers.get()).unwrap_or_default()
+}
+
 /// Returns the CloudEvents attributes in the record's `ce_*` headers, and the content type that the
 /// record's headers declare, if any.
 fn own_event(record: &ReadRecord) -> (BTreeMap<String, String>, Option<String>) {
-    let headers: BTreeMap<String, &RawValue> =
-        serde_json::from_str(record.headers.get()).unwrap_or_default();
+    let headers = headers_of(record);
     let text = |json: &RawValue| match json.get().as_bytes().first() {
         Some(b'"') => serde_json::from_str::<String>(json.get())
             .ok()

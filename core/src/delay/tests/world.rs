@@ -248,7 +248,8 @@ impl World {
         requests: &[(TopicId, Option<Uuid>)],
     ) -> (Vec<Cancelled>, Vec<u32>) {
         self.learn(false);
-        let (offsets, results) = self.later.cancel(requests);
+        let selected = requests.iter().map(|&(topic, id)| (topic, id.into()));
+        let (offsets, results) = self.later.cancel(&selected.collect::<Vec<_>>());
         let waiting = self.read(offsets.clone());
         self.append(done(&offsets, None));
         self.learn(false);

@@ -101,7 +101,9 @@ impl Groups {
                 .map(GroupReply::Described),
             GroupRequest::List => Ok(GroupReply::Listed(self.list(now))),
             GroupRequest::Delete { group } => self.delete(&group).map(done),
-            GroupRequest::Reset { group, positions } => self.reset(&group, positions).map(done),
+            GroupRequest::Reset { group, positions } => {
+                self.reset(now, &group, positions).map(done)
+            }
             GroupRequest::Configure {
                 group,
                 topic,
@@ -407,6 +409,7 @@ impl Groups {
 
     fn reset(
         &mut self,
+        now: Mono,
         group: &GroupId,
         offsets: Vec<(TopicId, u32, i64)>,
     ) -> Result<(), GroupError> {
@@ -426,7 +429,18 @@ impl Groups {
                     .iter()
                     .any(|(topic, index, _)| *topic == id.topic && *index == partition)
         };
+        let kept = offsets.iter().filter_map(|&(topic, partition, offset)| {
+            let id = QueueId::new(group, topic);
+            let queue = self.work.after_reset(&id, partition, offset)?;
+            Some((id, partition, queue))
+        });
+        let kept = Vec::from_iter(kept);
         self.work.delete_queues(is_reset, &mut self.next);
+        for (id, partition, queue) in kept {
+            self.work.continue_with(id, partition, queue);
+        }
+        self.work
+            .log_changes(now, &mut self.positions, &mut self.next);
 
         for (topic, partition, offset) in offsets {
             let position = Position(Reader::Group(group.clone()), topic, partition);
@@ -541,6 +555,17 @@ impl Groups {
                 self.work
                     .skip_jobs(now, id, &ends, &mut self.positions, &mut self.next);
                 Ok(GroupReply::Done)
+            }
+            JobOperation::Replay(replay, offsets) => {
+                let consumers = self.consumer_activity(&id.group, id.topic);
+                if self.work.is_consumer_group(id, consumers, &self.positions) {
+                    return Err(GroupError::Polls);
+                }
+                let (positions, next) = (&mut self.positions, &mut self.next);
+                let jobs = self
+                    .work
+                    .replay_jobs(now, id, (replay, offsets), positions, next);
+                Ok(GroupReply::Replayed { jobs })
             }
         }
     }

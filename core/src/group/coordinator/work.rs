@@ -7,6 +7,7 @@ mod metadata;
 mod pacer;
 mod purged;
 mod redriven;
+mod replays;
 mod saved;
 mod selection;
 mod shares;

@@ -11,7 +11,7 @@ use super::receives::{Attempt, Receives};
 use super::redriven::Letters;
 use super::{Open, Queue, State};
 use crate::Mono;
-use crate::backup::QUEUE_RANGES_MAX;
+use crate::backup::{Marks, QUEUE_RANGES_MAX, Replay};
 use crate::ids::Offset;
 use crate::limits::WORK_OPEN_MAX;
 use serde::{Deserialize, Serialize};
@@ -110,6 +110,13 @@ pub(in crate::group) struct Changes {
     /// The jobs that wait for an earlier open job with their key.
     #[serde(rename = "b", skip_serializing_if = "Vec::is_empty")]
     followers: Vec<Offset>,
+    /// The replays that have begun, oldest first. This field and the next require
+    /// `Feature::Release0_6`.
+    #[serde(rename = "y", skip_serializing_if = "Vec::is_empty")]
+    replays: Vec<Replay>,
+    /// Ranges to add to those that no replay includes.
+    #[serde(rename = "k", skip_serializing_if = "Marks::is_empty")]
+    never_replayed: Marks,
 }
 
 impl Changes {
@@ -119,6 +126,12 @@ impl Changes {
         self.granted.clear();
         self.history = None;
         self.passed_over.clear();
+    }
+
+    /// Returns the number of finished, replayed and cancelled ranges.
+    fn ranges(&self) -> usize {
+        let replayed: usize = self.replays.iter().map(|it| it.offsets.spans().len()).sum();
+        self.done.len() + replayed + self.never_replayed.spans().len()
     }
 
     fn note_timeout(&mut self, offset: Offset, open: &Open) {
@@ -239,6 +252,8 @@ impl Queue {
         let finished = std::mem::take(&mut self.finished);
         let reopened = std::mem::take(&mut self.reopened);
         let new_errors = std::mem::take(&mut self.new_errors);
+        let replays = std::mem::take(&mut self.replays.unlogged);
+        let never_replayed = Marks::of(std::mem::take(&mut self.replays.unlogged_cancelled));
         let history = self.history.as_mut();
         let passed_over = history.map_or_else(Vec::new, |it| std::mem::take(&mut it.unlogged));
 
@@ -247,6 +262,8 @@ impl Queue {
                 skipped: self.skipped(),
                 passed_over,
                 reopened,
+                replays,
+                never_replayed,
                 ..self.empty_record()
             };
             let jobs = changed.iter().filter_map(|offset| {
@@ -279,7 +296,7 @@ impl Queue {
         };
 
         for (from, end) in finished {
-            if record.done.len() > QUEUE_RANGES_MAX {
+            if record.ranges() > QUEUE_RANGES_MAX {
                 flush(&mut record);
             }
             record.done.push((from, end - from));
@@ -334,7 +351,8 @@ impl Queue {
 
     /// Writes the log records that store the queue's full persistent state.
     pub(in crate::group) fn write_snapshot(&self, now: Mono, write: impl FnMut(Changes)) {
-        let fits = self.open.len() <= WORK_OPEN_MAX && self.done.len() <= QUEUE_RANGES_MAX;
+        let ranges = self.done.len() + self.replays.ranges();
+        let fits = self.open.len() <= WORK_OPEN_MAX && ranges <= QUEUE_RANGES_MAX;
         let mut first = Changes {
             whole: fits || !self.logged,
             deliveries: Some(self.deliveries),
@@ -342,6 +360,8 @@ impl Queue {
             lost_deliveries: self.lost_deliveries.clone(),
             skipped: self.skipped(),
             done: vec![(0, self.floor)],
+            replays: self.replays.all.clone(),
+            never_replayed: self.replays.cancelled.clone(),
             ..self.empty_record()
         };
         if let Some(history) = &self.history {
@@ -395,6 +415,11 @@ impl Queue {
                 let closed = self.open.remove(&offset);
                 self.errors.release(closed.and_then(|open| open.error));
             }
+        }
+
+        self.replays.add_cancelled(&changes.never_replayed);
+        for replay in changes.replays {
+            self.note_replay(replay);
         }
 
         for (from, count, first, attempt) in changes.out {

@@ -20,6 +20,7 @@ impl Queue {
         self.dying.retain(|offset| *offset < end);
 
         self.cut_letters_at(end);
+        self.replays.cut_at(end);
         self.floor = self.floor.min(end);
         while let Some((&from, &until)) = self.done.last()
             && until > end

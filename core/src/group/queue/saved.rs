@@ -1,9 +1,10 @@
 //! Exports and imports a queue for backups. A backup holds which jobs are acknowledged, and the
-//! attempt count, remaining delay and last error of the jobs that have failed or are snoozed.
+//! attempt count, remaining delay and last error of the jobs that have failed or are snoozed. Its
+//! first part also says which jobs were cancelled, and which belong to a replay.
 
 use super::{Open, Queue, State};
 use crate::Mono;
-use crate::backup::{JobRetry, Progress, QUEUE_RANGES_MAX};
+use crate::backup::{JobRetry, Marks, Progress, QUEUE_RANGES_MAX, Replay};
 use crate::ids::Offset;
 use crate::limits::{WORK_DELAY_MS_MAX, WORK_OPEN_MAX};
 
@@ -17,7 +18,9 @@ impl Queue {
     /// job in flight is saved as if its current delivery had not happened, or as finished if it is
     /// cancelled.
     pub(in crate::group) fn export(&self, now: Mono, empty: &Progress) -> Vec<Progress> {
-        let mut ranges = self.finished_or_cancelled().into_iter();
+        let ranges = self.finished_or_cancelled();
+        let mut replays = self.replays_outside(&ranges);
+        let mut ranges = ranges.into_iter();
         // A follower is saved as a new job, which then waits for the earlier ones of its key.
         let unfinished = self
             .open
@@ -37,6 +40,10 @@ impl Queue {
         let parts = (0..).map(|part| {
             let mut entry = empty.clone();
             entry.part = part;
+            if part == 0 {
+                entry.cancelled = self.cancelled().clone();
+                entry.replays = std::mem::take(&mut replays);
+            }
             entry.acknowledged = ranges.by_ref().take(QUEUE_RANGES_MAX).collect();
             entry.retries = retries.by_ref().take(WORK_OPEN_MAX).collect();
             entry.retries.shrink_to_fit();
@@ -46,6 +53,15 @@ impl Queue {
         parts
             .take_while(|it| it.part == 0 || !it.acknowledged.is_empty() || !it.retries.is_empty())
             .collect()
+    }
+
+    /// Returns the replays that have jobs outside of the `finished` ranges from `floor` on.
+    fn replays_outside(&self, finished: &[(Offset, Offset)]) -> Vec<Replay> {
+        if !self.is_replaying() {
+            return Vec::new();
+        }
+        let finished = Marks::of(finished.iter().copied().chain([(0, self.floor)]));
+        self.running_replays(|from, end| finished.skip(from) < end)
     }
 
     /// Returns the ranges of offsets from `floor` on that must not be delivered after a restore.
@@ -69,8 +85,18 @@ impl Queue {
     /// Returns whether the backup `saved` has progress that this queue lacks, so that
     /// [`Queue::import`] would change the queue.
     pub(in crate::group) fn lacks(&self, saved: &Progress) -> bool {
-        acknowledged(saved).any(|(first, end)| self.next_unfinished(first) < end)
+        saved
+            .finished()
+            .any(|(first, end)| self.next_unfinished(first) < end)
             || saved.retries.iter().any(|retry| self.lacks_retry(retry))
+            || self.lacks_replay_state(saved)
+    }
+
+    fn lacks_replay_state(&self, saved: &Progress) -> bool {
+        let is_unknown = |replay: &Replay| self.replayed(replay.id).is_none();
+        self.deliveries == 0
+            && (saved.replays.iter().any(is_unknown)
+                || !saved.cancelled.without(self.cancelled()).is_empty())
     }
 
     /// Once a queue has delivered a job, it is newer than the attempts in any backup.
@@ -87,7 +113,7 @@ impl Queue {
         // Reset the scan first, to forget the records that wait behind a job with the same key.
         // Otherwise, closing that job below would make the next waiting record ready for delivery.
         self.reset_peek(self.ready.rules());
-        for (first, end) in acknowledged(saved) {
+        for (first, end) in saved.finished() {
             let open: Vec<Offset> = self
                 .open
                 .range(first..end)
@@ -108,6 +134,13 @@ impl Queue {
                     .for_each(|text| self.note_error(retry.offset, text));
             }
         }
+        if self.lacks_replay_state(saved) {
+            self.keep_cancelled(&saved.cancelled);
+            for replay in &saved.replays {
+                self.replays.unlogged.push(replay.clone());
+                self.note_replay(replay.clone());
+            }
+        }
         self.begun = true;
         self.seen = self.floor;
         // Mark this queue as new, so that the scans of the topic's other partitions restart too.
@@ -125,11 +158,4 @@ fn limit_errors(retries: &mut [JobRetry]) {
             bytes > ERROR_BYTES_MAX
         });
     }
-}
-
-fn acknowledged(saved: &Progress) -> impl Iterator<Item = (Offset, Offset)> {
-    let floor = u64::try_from(saved.committed.saturating_add(1)).unwrap_or_default();
-    [(0, floor)]
-        .into_iter()
-        .chain(saved.acknowledged.iter().copied())
 }

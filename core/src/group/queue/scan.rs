@@ -85,13 +85,14 @@ impl Queue {
     /// - The scan has reached the end of the log, so it has seen every record from before
     ///   partitions were added.
     /// - The scan is stalled or can take long, and the topic is not known to have gained partitions
-    ///   (`grown` is false).
+    ///   (`grown` is false). That excludes a replay while a newer job may have the same key.
     ///
     /// `crowded` means that the coordinator has no memory for more records, which can stall the
     /// scan.
     pub(in crate::group) fn horizon_ms(&self, grown: bool, crowded: bool) -> Option<u64> {
         let stalled = self.unreachable || self.is_large() || (crowded && self.has_more());
-        if self.caught_up || self.is_exhausted() || (stalled && !grown) {
+        let may_overlap = grown || (self.is_replaying() && self.has_unknown_keys());
+        if self.caught_up || self.is_exhausted() || (stalled && !may_overlap) {
             return Some(u64::MAX);
         }
         self.seen_ms.filter(|_| !self.has_unknown_keys())
@@ -116,6 +117,7 @@ impl Queue {
         if found.log_start > self.floor {
             self.lose_before(found.log_start);
         }
+        self.replays.forget_before(found.log_start);
         self.counted.filtered += self.count_new(&found.filtered);
         self.counted.skipped_dead_letters += self.count_new(&found.skipped_dead_letters);
 

@@ -1,8 +1,9 @@
-//! Requests that list, look up, retry or cancel a work queue's jobs. A job is open from its first
+//! Requests that list, look up, retry, cancel or replay a work queue's jobs. A job is open from its first
 //! delivery until it is finished.
 
 pub use pubsub_api::work::{JobId, JobState};
 
+use crate::backup::Marks;
 use crate::ids::Offset;
 use crate::wire::work::{JobStage, OpenJob};
 use serde::{Deserialize, Serialize};
@@ -32,13 +33,16 @@ pub enum JobOperation {
     /// Finishes all jobs before these committed offsets, one for each partition. Requires
     /// `Feature::SqsQueues`.
     SkipBefore(Vec<Offset>),
+    /// Runs the finished jobs at these offsets of each partition again, as the replay with this id.
+    /// Requires `Feature::Release0_6`.
+    Replay(u64, Vec<(u32, Marks)>),
 }
 
 impl JobOperation {
     /// Returns whether the operation changes the queue.
     pub fn is_write(&self) -> bool {
         match self {
-            Self::Retry(_) | Self::Cancel(_) | Self::SkipBefore(_) => true,
+            Self::Retry(_) | Self::Cancel(_) | Self::SkipBefore(_) | Self::Replay(..) => true,
             Self::List { .. } | Self::Find(_) => false,
         }
     }

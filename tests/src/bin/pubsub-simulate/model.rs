@@ -20,6 +20,7 @@ mod lost_jobs;
 mod mirroring;
 mod operation;
 pub(crate) mod plan;
+mod previews;
 mod queues;
 mod record;
 mod records;

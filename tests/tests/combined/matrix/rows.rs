@@ -260,6 +260,16 @@ fn topics() -> Vec<Row> {
             .body(r#"{"alter_topic": {"topic": "{topic}", "settings": {"min_isr": 1}}}"#),
         http("POST /admin/preview", CHANGE_OFFSETS)
             .body(r#"{"reset": {"group": "{group}", "offsets": {"to": "latest"}}}"#),
+        http("POST /admin/preview", CHANGE_OFFSETS)
+            .body(r#"{"replay": {"group": "{group}", "topic": "{topic}", "from": "earliest"}}"#)
+            .with_queue(),
+        http("POST /admin/preview", CONFIGURE_QUEUE)
+            .body(r#"{"configure_queue": {"group": "{group}", "settings": {"topic": "{topic}", "max_attempts": 3}}}"#),
+        http("POST /admin/preview", DELETE_GROUP).body(r#"{"delete_group": {"group": "{group}"}}"#),
+        http("POST /admin/preview", MANAGE_TOPIC).body(r#"{"cancel_delayed": {"topic": "{topic}"}}"#),
+        http("POST /admin/preview", PUBLISH_TOPIC)
+            .body(r#"{"cancel_delayed": {"topic": "{topic}", "id": "none"}}"#)
+            .result(404),
         http("POST /admin/confirm", MANAGE_TOPIC)
             .body(r#"{"proposal": {"purge": {"topic": "{topic}"}}, "at_ms": 0, "topics": []}"#)
             .result(409),

@@ -201,7 +201,8 @@ async fn queue_settings(site: &Site) {
     configure(site, "sharing", start).await;
 }
 
-/// Of the jobs in flight, 5 is cancelled and 6 is not. The jobs from 7 on were never delivered.
+/// Of the jobs in flight, 5 is cancelled and 6 is not. The jobs from 7 on were never delivered,
+/// and 3 is replayed.
 async fn jobs(site: &Site) {
     let taken = take(site, "workers", "jobs", 7).await;
     let outcomes = json!({
@@ -212,6 +213,10 @@ async fn jobs(site: &Site) {
     call(site, "POST /ack", outcomes).await;
     let cancel = json!({"topic": "jobs", "jobs": at(&[5, 8])});
     call(site, "POST /groups/workers/cancel", cancel).await;
+
+    let replay = json!({"replay": {"group": "workers", "topic": "jobs", "from": "3", "to": "4"}});
+    let preview = call(site, "POST /admin/preview", replay).await;
+    call(site, "POST /admin/confirm", preview).await;
 }
 
 /// Of three redriven jobs, one is finished, one has failed again, and one was not delivered. Of the

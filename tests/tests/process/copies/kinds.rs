@@ -196,6 +196,7 @@ pub(super) const KINDS: &[Kind] = &[
 
     // Jobs.
     copied("Key::Queue Changes::done out cancelled", Unfinished("workers", "jobs", 0, 10), ""),
+    copied("Changes::never_replayed replays", Export("/export/progress"), "/*/cancelled /*/replays"),
     copied("Changes::waiting errors",
         Waiting("workers", "jobs"), "/*/offset /*/attempts /*/minutes /*/last_error"),
     exempt("Key::Deliveries Changes::deliveries first_delivery lost_deliveries granted chosen",

@@ -401,7 +401,7 @@ async fn the_client_and_the_command_line_schedule_list_and_cancel() {
             .starts_with("cancelled 1 ")
     );
     assert!(
-        pubsub(&["delayed", "cancel", name, "--all"])
+        pubsub(&["delayed", "cancel", name, "--all", "--yes"])
             .await
             .starts_with("cancelled 1 ")
     );

@@ -176,7 +176,7 @@ async fn every_name_that_a_broker_accepts_works_in_every_command() {
             &format!("pubsub group set '{name}' --topic t --max-attempts 3"),
         )
         .await;
-        succeed(&cluster, &format!("pubsub group delete '{name}'")).await;
+        succeed(&cluster, &format!("pubsub group delete '{name}' --yes")).await;
     }
     for name in [".", "..", "a/b"] {
         let set = format!("pubsub grant set {name} --service-account a/b --topic t --allow read");

@@ -1,4 +1,4 @@
-//! Previews of purges, resets, and changes and deletions of topics.
+//! Previews of operations that delete, skip or repeat records.
 
 use super::{CLUSTER, Queue, WAIT_MAX, publish, values};
 use anyhow::ensure;
@@ -12,7 +12,7 @@ async fn publish_keyed(topic: &Topic, values: Range<u64>) {
     publish(topic, &Vec::from_iter(values.map(record))).await;
 }
 
-async fn preview(queue: &Queue, proposal: Value) -> Value {
+pub(super) async fn preview(queue: &Queue, proposal: Value) -> Value {
     queue.call("POST /admin/preview", proposal).await
 }
 
@@ -32,7 +32,7 @@ async fn refused(queue: &Queue, line: &str, parts: &[&str]) {
 }
 
 /// Returns a queue of ten jobs. Those at offsets 0, 1, 6 and 7 are finished, and the others wait.
-async fn half_finished() -> Queue {
+pub(super) async fn half_finished() -> Queue {
     let cluster = CLUSTER.get().await;
     let queue = Queue::create(&cluster, "rf=2").await;
     queue.set(json!({"max_attempts": 5})).await;
@@ -187,4 +187,147 @@ async fn a_preview_knows_of_redriven_jobs_and_of_jobs_in_flight() {
     let reset = format!("group reset {} --to earliest --dry-run", queue.group);
     let (code, output) = queue.cli(&reset).await;
     assert!(code == 4 && output.contains("GROUP_NOT_EMPTY"), "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replay_keeps_the_backlog_and_leaves_cancelled_jobs_alone() {
+    let queue = half_finished().await;
+    let (name, group) = (&queue.topic.name, &queue.group);
+    let jobs = json!({"topic": name, "jobs": [{"partition": 0, "offset": 8}]});
+    queue
+        .call(&format!("POST /groups/{group}/cancel"), jobs)
+        .await;
+
+    let proposal = json!({"replay": {"group": group, "topic": name, "from": "1"}});
+    let shown = preview(&queue, proposal).await;
+    let summary = shown["summary"].to_string();
+    assert!(
+        summary.contains("gets 3 finished job") && summary.contains("1 cancelled job"),
+        "{summary}"
+    );
+    assert_eq!(confirm(&queue, &shown).await, 200);
+
+    let replayed = queue.take(3).await;
+    assert_eq!(values(&replayed), [1, 6, 7]);
+    let id = shown["at_ms"].to_string();
+    assert!(
+        replayed
+            .iter()
+            .all(|job| job["headers"]["replay-id"] == id && job["attempt"] == 1)
+    );
+    queue.report("done", &replayed).await;
+    assert_eq!(confirm(&queue, &shown).await, 200);
+    assert_eq!(queue.lag().await, 5);
+
+    let line = format!("group replay {group} --topic {name} --from 1h --to 0:7");
+    let (code, output) = queue.cli(&line).await;
+    assert!(
+        code == 0 && output.contains("3 job(s) run again"),
+        "{output}"
+    );
+    let again = queue.take(3).await;
+    assert_eq!(values(&again), [0, 1, 6]);
+    assert!(again.iter().all(|job| {
+        job["headers"]["replay-id"]
+            .as_str()
+            .is_some_and(|it| it != id)
+    }));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleting_a_group_or_narrowing_its_queue_needs_consent() {
+    let queue = half_finished().await;
+    let (name, group) = (&queue.topic.name, &queue.group);
+
+    refused(
+        &queue,
+        &format!("group delete {group}"),
+        &["never gets 6 unfinished"],
+    )
+    .await;
+    let set = format!("group set {group} --topic {name}");
+    refused(
+        &queue,
+        &format!("{set} --filter key=k2"),
+        &["never gets up to 5 unfinished"],
+    )
+    .await;
+    let (code, output) = queue.cli(&format!("{set} --filter key^=k")).await;
+    assert_eq!(code, 0, "{output}");
+    assert_eq!(queue.lag().await, 6);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shorter_retention_of_dead_letters_names_those_of_other_groups() {
+    let cluster = CLUSTER.get().await;
+    let queue = Queue::create(&cluster, "rf=2").await;
+    let other = Queue::on(&cluster, &queue.topic.name, &unique("other")).await;
+    publish_keyed(&queue.topic, 0..2).await;
+    other.fail(2).await;
+
+    let set = format!("group set {} --topic {}", queue.group, queue.topic.name);
+    let shown = format!("Queue {} loses up to 2 pending dead letter", other.group);
+    refused(
+        &queue,
+        &format!("{set} --dead-letter-retention 1ms"),
+        &[&shown],
+    )
+    .await;
+    let (code, output) = queue.cli(&format!("{set} --dead-letter-retention 7")).await;
+    assert_eq!(code, 2, "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cancelling_all_delayed_records_spares_those_that_were_not_shown() {
+    let cluster = CLUSTER.get().await;
+    let queue = Queue::create(&cluster, "rf=2").await;
+    let name = &queue.topic.name;
+    let delay = async |count| {
+        let later = format!("POST /topics/{name}/publish?delay_ms=3600000");
+        let records = json!({"records": vec![json!({"value": 1}); count]});
+        queue.send(1, &later, records).await.unwrap().expect(202)
+    };
+
+    let first = delay(3).await;
+    let one = preview(
+        &queue,
+        json!({"cancel_delayed": {"topic": name, "id": first["id"]}}),
+    )
+    .await;
+    assert_eq!(one["topics"][0]["delayed_records"], 3, "{first}: {one}");
+    refused(
+        &queue,
+        &format!("delayed cancel {name} --all"),
+        &["3 delayed record"],
+    )
+    .await;
+
+    let all = preview(&queue, json!({"cancel_delayed": {"topic": name}})).await;
+    delay(2).await;
+    assert_eq!(confirm(&queue, &all).await, 200);
+    assert_eq!(queue.admin.count_delayed(name).await.unwrap(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ambiguous_positions_are_refused() {
+    let queue = half_finished().await;
+    let (name, group) = (&queue.topic.name, &queue.group);
+    for (line, advice) in [
+        (
+            format!("topic purge {name} --before 0:30 --yes"),
+            "offset:0:30",
+        ),
+        (
+            format!("topic purge {name} --before 2099-01-01 --yes"),
+            "in the future",
+        ),
+        (
+            format!("group reset {group} --to 0:7 --yes"),
+            "needs --topic",
+        ),
+    ] {
+        let (code, output) = queue.cli(&line).await;
+        assert!(code == 2 && output.contains(advice), "{output}");
+    }
+    assert_eq!((queue.records(0).await.len(), queue.lag().await), (10, 6));
 }

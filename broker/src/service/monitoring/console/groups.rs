@@ -8,6 +8,7 @@ use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{ServiceResult, unavailable};
 use crate::service::router::Operation;
+use crate::service::topics::Topic;
 use pubsub_core::control::image::Image;
 use pubsub_core::feature::Feature;
 use pubsub_core::group::GroupDescription;
@@ -80,6 +81,9 @@ pub(super) struct TopicProgress {
     stalled_ms: Option<u64>,
     #[serde(default)]
     dead_letters: u64,
+    /// The queue's dead-letter topic, unless that is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    dead_letter_topic: Option<TopicName>,
     /// The jobs in flight, if the group uses the topic as a work queue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     in_flight: Option<u64>,
@@ -129,9 +133,16 @@ pub(in crate::service) async fn depending_on(
 
     let (mut reports, is_complete) = visible_groups(service, &SYSTEM, &image).await;
     let has_redrives = image.topics.get(&topic).is_some_and(|it| it.has_redrives);
+    let is_destination = |it: &TopicProgress| {
+        let source = Topic::of(&image, it.topic);
+        let name = source.map(|source| source.dead_letter_name(it.dead_letter_topic.as_ref()));
+        name.as_deref() == name_of(&image, topic)
+    };
     let depends = |it: &TopicProgress| {
         let has_jobs = it.in_flight.is_some() && it.lag != Some(0);
-        it.topic == topic || it.dead_letters > 0 || (has_redrives && has_jobs)
+        // A coordinator of 0.5.0 reports only that there are dead letters somewhere.
+        let sends_letters = it.dead_letters > 0 || (it.in_flight.is_some() && is_destination(it));
+        it.topic == topic || sends_letters || (has_redrives && has_jobs)
     };
     reports.retain(|report| report.topics.iter().any(depends));
     Ok(is_complete.then(|| reports.into_iter().map(|it| it.group).collect()))
@@ -203,7 +214,7 @@ impl GroupReport {
         ends: &BTreeMap<TopicPartition, PartitionEnds>,
     ) -> Self {
         let queues = description.working_on.iter();
-        let queues = BTreeMap::from_iter(queues.map(|it| (it.topic, it.totals().out)));
+        let queues = BTreeMap::from_iter(queues.map(|it| (it.topic, it)));
 
         let mut topics = BTreeMap::<TopicId, TopicProgress>::new();
         for (at, standing) in description.places(image) {
@@ -214,7 +225,10 @@ impl GroupReport {
                 stuck: None,
                 stalled_ms: None,
                 dead_letters: standing.dead_letters.unwrap_or_default(),
-                in_flight: queues.get(&at.topic).copied(),
+                dead_letter_topic: queues
+                    .get(&at.topic)
+                    .and_then(|it| it.settings.dead_letter_topic.clone()),
+                in_flight: queues.get(&at.topic).map(|it| it.totals().out),
             });
             let lag = ends.get(&at).map(|ends| standing.lag(ends));
             progress.lag = progress.lag.zip(lag).map(|(sum, lag)| sum + lag);

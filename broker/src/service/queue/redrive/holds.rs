@@ -45,6 +45,11 @@ pub(in crate::service) async fn admit_import(
     topic: TopicId,
     progress: &Progress,
 ) -> ServiceResult<bool> {
+    if progress.has_replay_state() {
+        service
+            .require_level(Feature::Release0_6, "replays")
+            .await?;
+    }
     let letters = progress.redriven.as_ref();
     let Some(letters) = letters.filter(|_| progress.has_redriven_jobs()) else {
         return Ok(true);

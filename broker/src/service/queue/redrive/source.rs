@@ -11,7 +11,6 @@ use crate::service::read::fetch::{Cursor, Reading};
 use crate::service::read::offsets::leader_view;
 use crate::service::topics::Topic;
 use futures::{StreamExt, TryStreamExt};
-use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::feature::Feature;
 use pubsub_core::group::redrive::{Excluded, LedgerId, Letter, Marks};
 use pubsub_core::group::requests;
@@ -61,8 +60,7 @@ pub(super) async fn locate<'a>(
         .into_iter()
         .find(|queue| queue.topic == topic.id);
     let named = queue.and_then(|queue| queue.settings.dead_letter_topic);
-    let dead_letter_name =
-        named.map_or_else(|| format!("{}{DEAD_LETTERS}", topic.name), String::from);
+    let dead_letter_name = topic.dead_letter_name(named.as_ref());
 
     cx.may_consume(&dead_letter_name, None)?;
     let source = match service.topic(cx, &dead_letter_name).await {

@@ -19,7 +19,7 @@ pub(in crate::service) type ResolvedTakes = Cache<(Selector, bool, Option<String
 
 /// The topics that a selector matches for one caller, in one version of the metadata.
 pub(in crate::service) struct Resolved {
-    pub(in crate::service::queue) selection: Selection,
+    pub(in crate::service) selection: Selection,
     pub(super) candidates: Vec<Candidate>,
     pub(super) digest: u64,
     /// One topic of each tenant, which suffices to check the read quotas.
@@ -40,7 +40,7 @@ impl Resolved {
 ///
 /// # Errors
 /// See [`check_names`]; 422 if a listed topic cannot be a work queue.
-pub(in crate::service::queue) async fn resolve(
+pub(in crate::service) async fn resolve(
     service: &Service,
     cx: &Context,
     selector: &Selector,

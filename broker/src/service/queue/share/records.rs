@@ -11,10 +11,10 @@ use crate::service::topics::Topic;
 use bytes::Bytes;
 use pubsub_core::group::kafka::share::session::kafka_offset;
 use pubsub_core::group::redrive::{as_job, letter_partition};
-use pubsub_core::group::work::{Receipt, Verdicts, Worked};
+use pubsub_core::group::work::{Receipt, Verdicts, Worked, as_replayed};
 use pubsub_core::ids::Offset;
 use pubsub_core::limits::POLL_RECORDS_MAX;
-use pubsub_core::record::{Batch, BatchError, Keyed, Thinned};
+use pubsub_core::record::{Batch, BatchError, KafkaForm, Keyed, Record, Thinned};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
 
@@ -37,6 +37,9 @@ pub(super) struct Read {
     pub(super) bytes: usize,
     pub(super) lease: Lease,
 }
+
+/// The offsets of jobs, each with its replay if it has one.
+type Wanted = BTreeMap<Offset, Option<u64>>;
 
 /// What one read from the log has yielded.
 #[derive(Default)]
@@ -73,6 +76,7 @@ pub(super) async fn read(
         own.insert(job.0.offset, *job);
     }
 
+    let replays = BTreeMap::from_iter(worked.replays.iter().copied());
     let mut read = Read {
         lease,
         ..Read::default()
@@ -80,7 +84,11 @@ pub(super) async fn read(
     for (partition, mut unread) in by_partition {
         let shown = letter_partition(partition).map_or(partition, |_| fallback);
         while read.bytes < bytes_max {
-            let wanted = unread.keys().copied().collect();
+            let replay_of = |(job, _): &(Receipt, u32)| replays.get(&job.delivery).copied();
+            let wanted = unread
+                .iter()
+                .map(|(offset, job)| (*offset, replay_of(job)))
+                .collect();
             let left = bytes_max - read.bytes;
             let Some(cut) = read_once(service, &origin, partition, wanted, left).await else {
                 break;
@@ -122,15 +130,15 @@ async fn read_once(
     service: &Service,
     origin: &Origin<'_>,
     partition: u32,
-    wanted: BTreeSet<Offset>,
+    wanted: Wanted,
     bytes_max: usize,
 ) -> Option<Cut> {
     let (topic, at, cx) = origin.locate(partition)?;
 
     // Redelivered jobs can be far apart, and the records between them need not be read.
-    let first = *wanted.first()?;
+    let first = *wanted.keys().next()?;
     let near = first..first + u64::from(POLL_RECORDS_MAX);
-    let last = *wanted.range(near).next_back()?;
+    let last = *wanted.range(near).next_back()?.0;
 
     let reading = Reading {
         records_max: u32::try_from(last - first + 1).ok()?,
@@ -151,7 +159,7 @@ async fn read_once(
 fn cut_out(
     page: &Page,
     partition: u32,
-    wanted: &BTreeSet<Offset>,
+    wanted: &Wanted,
     bytes_max: usize,
 ) -> Result<Cut, BatchError> {
     let mut cut = Cut {
@@ -162,13 +170,13 @@ fn cut_out(
         let start = cut.end;
         cut.end = start.max(batch.end_offset());
         let mut own = wanted.range(batch.base_offset()..batch.end_offset());
-        if batch.is_marker() || own.next().is_none() {
+        if batch.is_marker() || own.clone().next().is_none() {
             continue;
         }
 
         let keep = |record: Keyed<'_>| {
             record.offset >= page.log_start
-                && wanted.contains(&record.offset)
+                && wanted.contains_key(&record.offset)
                 && cut.present.insert(record.offset)
         };
         let kept = match batch.thinned(keep)? {
@@ -176,9 +184,17 @@ fn cut_out(
             (Thinned::Whole, _) => batch.clone(),
             (Thinned::Some(thinned), _) => thinned,
         };
-        let converted = match letter_partition(partition) {
-            Some(_) => redriven(&kept, partition)?,
-            None => kept.to_kafka()?,
+        let converted = if letter_partition(partition).is_some() {
+            each_job(&kept, |letter, form| {
+                let offset = kafka_offset(&Receipt::from((partition, letter.offset, 0)));
+                as_job(letter, form, offset)
+            })?
+        } else if own.any(|(_, replay)| replay.is_some()) {
+            each_job(&kept, |record, form| {
+                as_replayed(record, form, wanted[&record.offset])
+            })?
+        } else {
+            kept.to_kafka()?
         };
         // Batches that were published over HTTP can become many times larger in Kafka's format.
         if cut.bytes > 0 && cut.bytes + converted.len() > bytes_max {
@@ -192,16 +208,17 @@ fn cut_out(
     Ok(cut)
 }
 
-/// Returns the jobs of a batch of dead letters in Kafka's format, at the offsets of their redriven
-/// `partition`.
-fn redriven(letters: &Batch, partition: u32) -> Result<Bytes, BatchError> {
-    let forms = BTreeMap::from_iter(letters.kafka_forms(0..Offset::MAX)?);
-    let runs = letters.dense()?;
+/// Makes a batch of each record, and returns those in Kafka's format.
+fn each_job(
+    batch: &Batch,
+    job_of: impl Fn(&Record<'_>, Option<&KafkaForm>) -> Result<Batch, BatchError>,
+) -> Result<Bytes, BatchError> {
+    let forms = BTreeMap::from_iter(batch.kafka_forms(0..Offset::MAX)?);
+    let runs = batch.dense()?;
 
     let mut jobs = Vec::new();
-    for letter in runs.iter().flat_map(Batch::records) {
-        let offset = kafka_offset(&Receipt::from((partition, letter.offset, 0)));
-        let job = as_job(&letter, forms.get(&letter.offset), offset)?;
+    for record in runs.iter().flat_map(Batch::records) {
+        let job = job_of(&record, forms.get(&record.offset))?;
         jobs.extend_from_slice(&job.to_kafka()?);
     }
     Ok(jobs.into())

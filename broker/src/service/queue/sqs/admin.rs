@@ -1,26 +1,21 @@
-//! Creates, describes, changes, purges and deletes SQS queues.
+//! Creates, describes and changes SQS queues.
 //!
 //! A queue's settings are in two places, its topic and its group, so no change is atomic. Repeating
 //! an interrupted call completes it.
 
 use super::{Queue, find_current, list};
 use crate::service::Service;
-use crate::service::admin::purge::purge_topic;
 use crate::service::admin::{self, create_topic};
 use crate::service::context::Context;
-use crate::service::delayed::{cancel_or_await_delayed, survey_delayed};
+use crate::service::delayed::survey_delayed;
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
 use crate::service::groups::coordinator::coordinator_deadline;
 use crate::service::groups::{self, lag};
-use crate::service::queue::redrive::holds;
 use crate::service::queue::settings::configure;
-use crate::service::read::offsets::ends_of;
 use crate::service::router::concurrency::concurrently;
-use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::control::Extras;
 use pubsub_core::feature::Feature;
 use pubsub_core::group::GroupDescription;
-use pubsub_core::group::requests;
 use pubsub_core::group::work::{OpenRecords, WorkingOn};
 use pubsub_core::limits::{WORK_ACK_WAIT_MS, WORK_ACK_WAIT_MS_DEFAULT};
 use pubsub_core::peer::{Change, TopicChange};
@@ -28,10 +23,8 @@ use pubsub_core::sqs::queue_defaults;
 use pubsub_core::wire::admin::{TopicCreation, TopicPatch};
 use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::formats::{Validation, ValueFormat};
-use pubsub_core::wire::purge::PurgeRequest;
 use pubsub_core::wire::sqs::{SqsPending, SqsQueue, is_fifo};
 use pubsub_core::wire::work::WorkSettings;
-use std::time::Duration;
 use tokio::time::Instant;
 
 /// Four days, as in SQS.
@@ -40,9 +33,6 @@ const RETENTION_MS_DEFAULT: u64 = 4 * 24 * 3_600_000;
 const RECORD_BYTES_MAX: u64 = 2 << 20;
 /// How many groups are described at a time.
 const GROUPS_AT_ONCE: usize = 32;
-/// How long the deletion of a queue waits for its group's coordinator to drop the topic.
-const GROUP_DELETION_WAIT: Duration = Duration::from_secs(2);
-const GROUP_DELETION_PAUSE: Duration = Duration::from_millis(50);
 
 /// The settings of a queue that SQS clients know.
 #[derive(Clone, PartialEq, Eq)]
@@ -77,10 +67,9 @@ impl Settings {
     fn of(queue: &Queue, group: &GroupDescription) -> Self {
         let work = work_of(queue, group).map(|work| &work.settings);
         let redrive = work.filter(|it| it.max_attempts > 0).map(|work| Redrive {
-            topic: match &work.dead_letter_topic {
-                Some(name) => name.to_string(),
-                None => format!("{}{DEAD_LETTERS}", queue.name()),
-            },
+            topic: queue
+                .topic
+                .dead_letter_name(work.dead_letter_topic.as_ref()),
             max_attempts: work.max_attempts,
         });
         Self {
@@ -120,6 +109,13 @@ impl Settings {
         }
     }
 
+    /// Returns the topic's setting for a queue whose group is not configured yet.
+    fn pending(&self) -> SqsQueue {
+        let mut sqs = self.sqs.clone();
+        sqs.pending = Some(self.of_group());
+        sqs
+    }
+
     fn of_group(&self) -> SqsPending {
         let mut group = SqsPending::default();
         group.ack_wait_ms = self.ack_wait_ms;
@@ -138,7 +134,7 @@ fn work_of<'a>(queue: &Queue, group: &'a GroupDescription) -> Option<&'a Working
 
 impl Queue {
     /// Returns whether the topic exists only for this queue. Any other topic may have other readers.
-    fn owns_topic(&self) -> bool {
+    pub(super) fn owns_topic(&self) -> bool {
         self.sqs().created_ms.is_some() && self.topic.entry.config.owner.is_none()
     }
 }
@@ -227,6 +223,19 @@ pub(crate) async fn create<E: From<ServiceError>>(
     let deadline = coordinator_deadline();
     while Instant::now() < deadline {
         let queue = find_or_begin(service, cx, name, &wanted, deadline).await?;
+        if queue.sqs().deleted_before.is_some() {
+            // The group has skipped the deleted queue's messages, so the topic can serve again.
+            let patch = TopicPatch::default().with_retention_ms(Some(wanted.retention_ms));
+            alter(
+                service,
+                cx,
+                &queue,
+                patch.with_sqs(Some(Some(wanted.pending().into()))),
+                deadline,
+            )
+            .await?;
+            continue;
+        }
         if let Some(pending) = &queue.sqs().pending {
             finish(service, cx, &queue, pending, deadline).await?;
             continue;
@@ -256,13 +265,11 @@ async fn find_or_begin(
     service.confirmed_image().await?;
     let topic = match service.topic(cx, name).await {
         Err(error) if error.code() == ProblemCode::TopicNotFound => {
-            let mut sqs = wanted.sqs.clone();
-            sqs.pending = Some(wanted.of_group());
             let request = TopicCreation::named(name)
                 .with_value_format(Some(ValueFormat::Text))
                 .with_max_record_bytes(Some(RECORD_BYTES_MAX))
                 .with_retention_ms(wanted.retention_ms)
-                .with_sqs(Some(sqs.into()));
+                .with_sqs(Some(wanted.pending().into()));
             match create_topic(service, cx, request, deadline).await {
                 // A concurrent call has created it.
                 Err(error) if error.code() != ProblemCode::TopicExists => return Err(error),
@@ -439,93 +446,6 @@ pub(super) async fn alter(
             if is_same { Err(error) } else { Ok(false) }
         }
         outcome => outcome.map(|_| true),
-    }
-}
-
-/// Deletes a queue's messages. The records stay if the topic may have other readers.
-pub(crate) async fn purge(service: &Service, cx: &Context, name: &str) -> ServiceResult<()> {
-    may_manage(cx, "topic.purge", name)?;
-    let queue = find_current(service, cx, name).await?;
-
-    // These come first, because one that becomes due meanwhile must be among the purged records.
-    if queue.owns_topic() {
-        cancel_or_await_delayed(service, cx, &queue.topic).await?;
-    }
-    let ends = ends_of(service, &queue.topic).await?;
-    let skip = requests::skip_jobs(queue.group.clone(), queue.topic.id, ends.clone());
-    service
-        .change_group(cx, "group.cancel", &queue.group, skip)
-        .await?;
-
-    if queue.owns_topic() {
-        // The messages that a redrive has moved to another queue still have their records here.
-        let holds = holds::of(service, queue.topic.id).await?;
-        for (partition, end) in (0..).zip(ends) {
-            let end = holds.get(&partition).map_or(end, |held| end.min(*held));
-            let mut request = PurgeRequest::default();
-            request.partition = Some(partition);
-            request.before_offset = Some(end);
-            purge_topic(service, cx, name, request, None, coordinator_deadline()).await?;
-        }
-    }
-    Ok(())
-}
-
-/// Deletes a queue. A topic that may have other readers stays, and so does its group's progress.
-pub(crate) async fn delete(service: &Service, cx: &Context, name: &str) -> ServiceResult<()> {
-    may_manage(cx, "topic.delete", name)?;
-    let queue = find_current(service, cx, name).await?;
-    let deadline = coordinator_deadline();
-
-    if !queue.owns_topic() {
-        let patch = TopicPatch::default().with_sqs(Some(None));
-        let is_done = alter(service, cx, &queue, patch, deadline).await?;
-        return is_done.then_some(()).ok_or_else(|| contended(name));
-    }
-
-    // SQS clients take these messages for moved, but their records are still here.
-    if !holds::of(service, queue.topic.id).await?.is_empty() {
-        return Err(unavailable(format!(
-            "queue {name} still stores messages that were moved back to their source queues: try \
-             again once those are deleted there"
-        )));
-    }
-
-    let deletion = TopicChange::Delete { if_empty: false };
-    let change = Change::topic(queue.topic.name.clone(), None, deletion).with(Extras {
-        only_id: Some(queue.topic.id),
-        ..Extras::default()
-    });
-    admin::change(service, cx, change, deadline).await?;
-
-    // The queue is gone in any case. A group that stays holds only settings.
-    if let Err(error) = delete_group(service, cx, &queue).await {
-        tracing::debug!(group = %queue.group, %error, "the group of a deleted queue was kept");
-    }
-    Ok(())
-}
-
-/// Deletes the group of a deleted queue, unless it also reads other topics.
-async fn delete_group(service: &Service, cx: &Context, queue: &Queue) -> ServiceResult<()> {
-    let deadline = Instant::now() + GROUP_DELETION_WAIT;
-    loop {
-        let group = service.describe_group(&queue.group).await?;
-        let image = service.image().await?;
-        let mut topics = group.working_on.iter().map(|work| work.topic);
-        let mut read = group.committed.iter().map(|(topic, ..)| *topic);
-        let exists = |topic| image.topics.contains_key(&topic);
-        if topics.any(exists) || read.any(exists) || !group.selectors.is_empty() {
-            return Ok(());
-        }
-
-        match groups::delete(service, cx, &queue.group).await {
-            Err(error)
-                if error.code() == ProblemCode::GroupNotEmpty && Instant::now() < deadline =>
-            {
-                tokio::time::sleep(GROUP_DELETION_PAUSE).await;
-            }
-            outcome => return outcome,
-        }
     }
 }
 

@@ -4,15 +4,13 @@
 use super::admin::{alter, contended, describe, may_manage};
 use super::{Queue, find_current};
 use crate::service::Service;
-use crate::service::context::Context;
-use crate::service::error::{ServiceError, ServiceResult, topic_not_found, unavailable};
+use crate::service::context::{Context, SYSTEM};
+use crate::service::error::{ServiceError, ServiceResult, topic_not_found};
 use crate::service::groups::coordinator::coordinator_deadline;
 use crate::service::queue::Job;
 use crate::service::queue::redrive::redrive;
 use crate::service::read::offsets::ends_of;
 use crate::service::topics::Topic;
-use pubsub_core::ids::Offset;
-use pubsub_core::sqs::moves;
 use pubsub_core::wire::admin::TopicPatch;
 use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::redrive::{DeadLetterId, RedriveRequest, Redriven};
@@ -26,29 +24,40 @@ pub(crate) fn authorize(cx: &Context, source: &Queue) -> ServiceResult<()> {
     cx.may_consume(source.name(), Some(&source.group))
 }
 
-/// Returns a task for this broker that is not stored yet, and the offsets at which it ends.
+/// Returns a task that is not stored yet.
 pub(crate) async fn plan(
     service: &Service,
     cx: &Context,
     source: &Queue,
-) -> ServiceResult<(MoveTask, Vec<Offset>)> {
-    let description = describe(service, cx, source).await?;
-    let runner = moves::runner(&*service.image().await?, service.id);
-
+) -> ServiceResult<MoveTask> {
     let mut task = MoveTask::default();
     task.id = Uuid::now_v7();
-    task.runner = runner.ok_or_else(|| unavailable("this broker is not active; try again"))?;
+    task.principal = cx.principal.to_store();
     task.started_ms = crate::clock::trusted_ms();
-    task.to_move = description.visible(service, source).await? + description.invisible(source);
-    Ok((task, ends_of(service, &source.topic).await?))
+    task.to_move = stored_messages(service, source).await?;
+    task.ends = ends_of(service, &source.topic).await?;
+    Ok(task)
 }
 
-/// Returns a queue's tasks as far as this broker knows them, newest first.
-pub(crate) async fn list(service: &Service, source: &Queue) -> ServiceResult<Vec<MoveTask>> {
+/// Counts a queue's visible and invisible messages.
+pub(crate) async fn stored_messages(service: &Service, queue: &Queue) -> ServiceResult<u64> {
+    let description = describe(service, &SYSTEM, queue).await?;
+    Ok(description.visible(service, queue).await? + description.invisible(queue))
+}
+
+/// Returns the context in which a task runs.
+pub(crate) fn context(service: &Service, task: &MoveTask) -> Context {
+    let on_behalf_of = |it| Context::new(service.access().on_behalf_of(it), "sqs", None);
+    task.principal
+        .clone()
+        .map_or_else(|| SYSTEM.clone(), on_behalf_of)
+}
+
+/// Returns the current state of a queue, as far as this broker knows it.
+pub(crate) async fn refreshed(service: &Service, queue: &Queue) -> ServiceResult<Queue> {
     let image = service.image().await?;
-    let current = Topic::of(&image, source.topic.id).and_then(Queue::ready);
-    let current = current.ok_or_else(|| topic_not_found(source.name()))?;
-    Ok(moves::current(&current.sqs().move_tasks, &image))
+    let current = Topic::of(&image, queue.topic.id).and_then(Queue::ready);
+    current.ok_or_else(|| topic_not_found(queue.name()))
 }
 
 /// Applies `edit` to a queue's tasks, and returns its result.
@@ -62,7 +71,6 @@ pub(crate) async fn change<T, E: From<ServiceError>>(
     while Instant::now() < deadline {
         let queue = find_current(service, cx, source.name()).await?;
         let mut sqs = queue.sqs().clone();
-        sqs.move_tasks = moves::current(&sqs.move_tasks, &*service.image().await?);
         let result = edit(&mut sqs.move_tasks)?;
         if sqs == *queue.sqs() {
             return Ok(result);

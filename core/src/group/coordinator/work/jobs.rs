@@ -151,6 +151,7 @@ impl Work {
         self.add_queues(id, partitions, positions);
 
         let may_grow = self.may_grow(&id.group);
+        let keeps_cancelled = self.keeps_cancelled();
         let queues = &mut self.topics.entry(id.clone()).or_default().queues;
         if !may_grow && !has_room(queues, &selected) {
             return Ok(None);
@@ -159,6 +160,11 @@ impl Work {
         let mut counts = Cancellation::default();
         for (partition, queue) in queues {
             if let Some(offsets) = selected.get(partition) {
+                // The history of an unused queue begins before its first change.
+                queue.begin_history();
+                if keeps_cancelled(*partition) {
+                    queue.note_cancelling(&Marks::of(offsets.iter().map(|it| (*it, it + 1))));
+                }
                 queue.cancel(offsets, &mut counts);
                 self.changed.insert((id.clone(), *partition));
             }
@@ -182,6 +188,7 @@ impl Work {
         let partitions = u32::try_from(ends.len()).unwrap_or(u32::MAX);
         self.add_queues(id, partitions, positions);
 
+        let keeps_cancelled = self.keeps_cancelled();
         let queues = &mut self.topics.entry(id.clone()).or_default().queues;
         for (partition, queue) in queues {
             let own_end = ends.get(*partition as usize).copied();
@@ -189,6 +196,9 @@ impl Work {
                 && queue.begins_before(end)
             {
                 queue.begin_history();
+                if keeps_cancelled(*partition) {
+                    queue.note_cancelling(&Marks::of([(0, end)]));
+                }
                 queue.finish_before(end);
                 self.changed.insert((id.clone(), *partition));
             }

@@ -32,7 +32,8 @@ impl Work {
         committed: Option<i64>,
         saved: &Progress,
     ) -> bool {
-        let has_jobs = !saved.acknowledged.is_empty() || !saved.retries.is_empty();
+        let has_jobs =
+            !saved.acknowledged.is_empty() || !saved.retries.is_empty() || saved.has_replay_state();
         match self.queue(id, saved.partition) {
             Some(queue) => queue.lacks(saved),
             None => has_jobs && Queue::behind(committed).lacks(saved),

@@ -240,6 +240,12 @@ impl Topic {
         };
         let first_received_ms = taken.iter().filter_map(first_received).collect();
 
+        let replay = |(receipt, _): &(Receipt, u32)| {
+            let queue = self.queues.get(&receipt.partition)?;
+            Some((receipt.delivery, queue.replay_of(receipt.offset)?))
+        };
+        let replays = taken.iter().filter_map(replay).collect();
+
         // A result without jobs is not sent.
         let expired = if taken.is_empty() {
             Vec::new()
@@ -252,6 +258,7 @@ impl Topic {
             ack_wait_ms: terms.ack_wait_ms,
             letter_topic: self.letter_topic(),
             first_received_ms,
+            replays,
             ..Worked::default()
         }
     }
@@ -459,6 +466,7 @@ impl Topic {
                 expired: take_expired(&mut self.queues),
                 letter_topic: None,
                 first_received_ms: vec![],
+                replays: vec![],
             };
             timed_out.push((taker.ticket, worked));
             false

@@ -2,7 +2,9 @@
 
 use super::faults::Fault;
 use super::interruptions::SCATTERED_JOBS;
-use super::operation::{Action, Ending, Membership, Moment, Operation, Protocol, Verdict, Victim};
+use super::operation::{
+    Action, Ending, Meanwhile, Membership, Moment, Operation, Proposed, Protocol, Verdict, Victim,
+};
 use super::plan::Setup;
 use super::record::{Headers, Key, Payload, Sample};
 use super::run::TOPICS;
@@ -260,6 +262,17 @@ impl Choices {
         self.with(|c| Action::Purge {
             protocol: c.protocol(),
             pick: c.pick(),
+        })
+    }
+
+    pub(super) fn previewed(&mut self, proposed: Choose<Proposed>) -> Operation {
+        self.with(|c| Action::Previewed {
+            queue: c.queue,
+            proposed: proposed(c),
+            meanwhile: Meanwhile {
+                samples: vec![c.sample(), c.sample()],
+                kills: c.setup.brokers > 1 && c.rng.random_ratio(1, 3),
+            },
         })
     }
 

@@ -1,7 +1,7 @@
 //! The model test's operations that look up, cancel and pace jobs and discard dead letters, and the
-//! scripted sequence that combines them with snoozing, a restart, a restore and retention by groups.
+//! scripted sequence that combines them with snoozing, previews, a restart, a restore and retention by groups.
 
-use super::operation::{Action, Operation, Protocol, Verdict};
+use super::operation::{Action, Meanwhile, Operation, Proposed, Protocol, Verdict};
 use super::record::{Headers, Key, Payload, Sample};
 use super::run::Run;
 use super::state::{Job, is_redriven};
@@ -24,6 +24,14 @@ pub(super) fn script() -> Vec<Operation> {
         queue,
         verdict: Verdict::Snooze,
         pick: 0,
+    };
+    let previewed = |proposed, kills| Action::Previewed {
+        queue,
+        proposed,
+        meanwhile: Meanwhile {
+            samples: vec![Sample(Key::None, Payload::Json, Headers::Text)],
+            kills,
+        },
     };
 
     let actions = [
@@ -54,13 +62,18 @@ pub(super) fn script() -> Vec<Operation> {
             pick: 0,
         },
         Action::Discard { queue },
+        previewed(Proposed::Replay { pick: 0 }, true),
         Action::BackUpAndRestore,
         Action::FindJobs { queue },
+        take(10),
+        previewed(Proposed::Replay { pick: 0 }, false),
         // This finds nothing to redrive, unless the restore has forgotten the discard.
         Action::Redrive { queue },
         // Cancelled and dead-lettered jobs count as finished. Later jobs must be kept.
         Action::TrimFinished { queue },
         Action::FindJobs { queue },
+        previewed(Proposed::Reset { to_latest: true }, true),
+        previewed(Proposed::Purge { pick: 0 }, true),
     ];
     let brokers = [1, 2, 3].into_iter().cycle();
     let operations = actions.into_iter().zip(brokers);
@@ -139,6 +152,7 @@ impl Run {
                 .await?;
         }
         self.topics[topic].queues[queue].set(position, Job::Finished);
+        self.topics[topic].queues[queue].cancelled.insert(position);
         self.check_queue(topic, queue).await
     }
 

@@ -470,6 +470,10 @@ impl Run {
         if protocol == Protocol::Http || !model.compact {
             self.advance_start(topic, partition, start).await?;
         }
+        self.check_purged(topic, partition).await
+    }
+
+    pub(super) async fn check_purged(&mut self, topic: usize, partition: usize) -> Result<()> {
         // A follower that has left the ISR without knowing it still serves the deleted records.
         if !self.was_calm {
             let logs = self.topics[topic].partitions.iter();
@@ -480,7 +484,12 @@ impl Run {
     }
 
     /// Updates the model after the records of a partition below `start` were deleted.
-    async fn advance_start(&mut self, topic: usize, partition: usize, start: usize) -> Result<()> {
+    pub(super) async fn advance_start(
+        &mut self,
+        topic: usize,
+        partition: usize,
+        start: usize,
+    ) -> Result<()> {
         self.topics[topic].partitions[partition].start = start;
         let is_deleted = |position: &Position| position.0 == partition && position.1 < start;
         for queue in 0..2 {

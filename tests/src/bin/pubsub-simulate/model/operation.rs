@@ -66,6 +66,30 @@ pub(super) struct Moment {
     pub(super) ms: u64,
 }
 
+/// An operation that has a preview.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) enum Proposed {
+    /// Deletes all records of one partition.
+    Purge {
+        pick: usize,
+    },
+    Reset {
+        to_latest: bool,
+    },
+    Replay {
+        pick: usize,
+    },
+}
+
+/// What happens between a preview and its confirmation.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Meanwhile {
+    /// The records that are published.
+    pub(super) samples: Vec<Sample>,
+    /// Whether the broker that has computed the preview is killed.
+    pub(super) kills: bool,
+}
+
 /// An action on topic 0 or 1, sent to broker `via`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Operation {
@@ -209,6 +233,11 @@ pub(super) enum Action {
     Reset {
         queue: usize,
         to_latest: bool,
+    },
+    Previewed {
+        queue: usize,
+        proposed: Proposed,
+        meanwhile: Meanwhile,
     },
     /// Makes a queue new, and gives it the setting `from`.
     StartFrom {

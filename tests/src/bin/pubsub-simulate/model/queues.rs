@@ -8,6 +8,7 @@ use super::record::Expected;
 use super::run::{ATTEMPTS_MAX, Run, TOPICS};
 use super::state::{Job, Position, REDRIVEN, is_redriven, number, position_of};
 use anyhow::{Context, Result, bail, ensure};
+use pubsub_core::group::work::REPLAY_HEADER;
 use pubsub_tests::http::items;
 use serde_json::{Value, json};
 
@@ -137,9 +138,19 @@ impl Run {
         }
         let record = model.job(queue, position);
         record.check_http(job)?;
+        let replay = model.queues[queue]
+            .replayed
+            .get(&position)
+            .map(u64::to_string);
+        ensure!(
+            job["headers"][REPLAY_HEADER] == json!(replay) || model.has_lost_end,
+            "its replay is not {replay:?}: {}",
+            job["headers"]
+        );
         let is_foreign = record
             .failed_in()
             .is_some_and(|(origin, _)| origin != model.name);
+        self.reach("a replayed job is delivered", replay.is_some());
         self.reach("a redriven job is delivered", is_redriven(position));
         self.reach(
             "a job with the dead-letter headers of another topic is delivered",
@@ -427,11 +438,7 @@ impl Run {
     ) -> Result<()> {
         self.ack_all(topic, queue).await?;
         let model = &mut self.topics[topic];
-        let mut finished = Vec::new();
-        if to_latest {
-            finished = model.positions();
-            finished.extend(model.queues[queue].returned.keys());
-        }
+        let skipped = model.skipped_by_reset(queue, to_latest);
         let body =
             json!({"topic": model.name, "to": if to_latest { "latest" } else { "earliest" }});
         let queue = &mut model.queues[queue];
@@ -442,11 +449,7 @@ impl Run {
                 &body,
             )
             .await?;
-        queue.jobs.retain(|position, _| is_redriven(*position));
-        let finished = finished.into_iter();
-        queue
-            .jobs
-            .extend(finished.map(|position| (position, Job::Finished)));
+        queue.reset(skipped);
         Ok(())
     }
 

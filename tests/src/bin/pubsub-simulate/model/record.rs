@@ -13,7 +13,7 @@ const RECORD_BYTES_MAX: usize = 1 << 20;
 const ESCAPED_BYTES_MAX: usize = 4 << 20;
 const DEAD_LETTER: &str = "dead-letter-";
 /// Headers whose values the model cannot predict. Comparisons ignore them.
-const OPAQUE: [&str; 2] = ["dead-letter-copy", "dead-letter-topic-id"];
+const OPAQUE: [&str; 3] = ["dead-letter-copy", "dead-letter-topic-id", "replay-id"];
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Sample(pub(super) Key, pub(super) Payload, pub(super) Headers);

@@ -280,6 +280,11 @@ impl Run {
             Action::ToggleFair { queue } => self.toggle_fair(topic, queue).await,
             Action::Pace { queue } => self.pace(topic, queue).await,
             Action::Reset { queue, to_latest } => self.reset(topic, queue, to_latest).await,
+            Action::Previewed {
+                queue,
+                proposed,
+                ref meanwhile,
+            } => self.previewed(topic, queue, proposed, meanwhile).await,
             Action::StartFrom { queue, is_latest } => {
                 self.start_from(topic, queue, is_latest).await
             }

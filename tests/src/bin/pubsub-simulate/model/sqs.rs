@@ -41,6 +41,10 @@ impl Queue {
         }
     }
 
+    fn arn(self) -> String {
+        format!("arn:aws:sqs:us-east-1:000000000000:{}", self.name())
+    }
+
     /// Returns the queue to which the messages of this one were sent.
     fn source(self) -> Self {
         match self {
@@ -53,8 +57,8 @@ impl Queue {
         let mut all = json!({"VisibilityTimeout": "2"});
         match self {
             Self::Standard => {
-                let target = format!("arn:aws:sqs:us-east-1:000000000000:{}", Self::Failed.name());
-                let policy = json!({"deadLetterTargetArn": target, "maxReceiveCount": 2});
+                let policy =
+                    json!({"deadLetterTargetArn": Self::Failed.arn(), "maxReceiveCount": 2});
                 all["RedrivePolicy"] = policy.to_string().into();
             }
             Self::Failed => all["MessageRetentionPeriod"] = "1209600".into(),
@@ -87,6 +91,8 @@ pub(super) enum Step {
     },
     Purge,
     Redrive,
+    /// Runs a move task on the dead-letter queue, to its end.
+    Move,
     Recreate,
 }
 
@@ -205,6 +211,14 @@ impl Model {
         Ok(receipt)
     }
 
+    /// The model does not know which messages are dead letters, so any may now come again.
+    fn return_dead_letters(&mut self) {
+        let all = self.messages.iter_mut();
+        for message in all.filter(|it| it.queue == Queue::Standard && it.id.is_some()) {
+            (message.is_barred, message.is_single) = (false, false);
+        }
+    }
+
     /// Notes that a queue has lost all its messages.
     fn empty(&mut self, queue: Queue) {
         let all = self.messages.iter_mut();
@@ -242,6 +256,7 @@ impl Run {
                 Ok(())
             }
             Step::Redrive => self.redrive_messages().await,
+            Step::Move => self.move_messages().await,
             Step::Recreate => {
                 self.release_all().await?;
                 self.delete_sqs_queue(queue.source()).await?;
@@ -452,7 +467,6 @@ impl Run {
         Ok(())
     }
 
-    /// The model does not know which messages are dead letters, so any may now come again.
     async fn redrive_messages(&mut self) -> Result<()> {
         self.release_all().await?;
         let name = Queue::Standard.name();
@@ -460,11 +474,39 @@ impl Run {
         let body = json!({"topic": name});
         let first = self.caller.call(self.via, &operation, &body).await?;
         self.finish_redrive(&operation, body, first).await?;
+        self.sqs.return_dead_letters();
+        Ok(())
+    }
 
-        let all = self.sqs.messages.iter_mut();
-        for message in all.filter(|it| it.queue == Queue::Standard && it.id.is_some()) {
-            (message.is_barred, message.is_single) = (false, false);
-        }
+    /// The task is slow, so that faults hit it. It must complete in spite of them.
+    async fn move_messages(&mut self) -> Result<()> {
+        self.release_all().await?;
+        let queue = Queue::Failed;
+        let input = json!({"SourceArn": queue.arn(), "MaxNumberOfMessagesPerSecond": 1});
+        // A request whose response was lost may have started it already.
+        self.sqs_call(
+            queue,
+            "StartMessageMoveTask",
+            input,
+            "InvalidParameterValue",
+        )
+        .await?;
+
+        let task = until("the move task ends", async || {
+            let input = json!({"SourceArn": queue.arn()});
+            let found = self
+                .sqs_call(queue, "ListMessageMoveTasks", input, "")
+                .await?;
+            ensure!(found["Results"][0]["Status"] != "RUNNING", "{found}");
+            Ok(found["Results"][0].clone())
+        });
+        let task = task.await?;
+        ensure!(task["Status"] == "COMPLETED", "{task}");
+        self.reach(
+            "a move task moves a message",
+            task["ApproximateNumberOfMessagesMoved"] != 0,
+        );
+        self.sqs.return_dead_letters();
         Ok(())
     }
 

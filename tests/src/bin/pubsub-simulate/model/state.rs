@@ -74,6 +74,10 @@ pub(super) struct Queue {
     pub(super) discarded: BTreeSet<Position>,
     /// The record of each redriven job, by the job's position.
     pub(super) returned: BTreeMap<Position, Expected>,
+    /// The finished jobs that were cancelled.
+    pub(super) cancelled: BTreeSet<Position>,
+    /// The id of the replay of each unfinished job that has one.
+    pub(super) replayed: BTreeMap<Position, u64>,
     /// The settings `rate_limit` and `backoff_jitter_percent`.
     pub(super) pacing: [u32; 2],
     pub(super) fair: bool,
@@ -124,6 +128,9 @@ impl Queue {
 
     /// Changes a job's state. If the job was in flight, its receipt is recorded as expired.
     pub(super) fn set(&mut self, position: Position, job: Job) {
+        if job == Job::Finished {
+            self.replayed.remove(&position);
+        }
         if let Some(Job::InFlight { receipt, .. }) = self.jobs.insert(position, job) {
             self.expired.push((position, receipt));
         }
@@ -172,6 +179,20 @@ impl Queue {
             .for_each(|position| self.set(position, Job::Finished));
         self.jobs.clear();
         self.returned.clear();
+        self.cancelled.clear();
+        self.replayed.clear();
+    }
+
+    /// Forgets all progress except that of redriven jobs, and finishes the `skipped` jobs.
+    pub(super) fn reset(&mut self, skipped: Vec<Position>) {
+        self.jobs.retain(|position, _| is_redriven(*position));
+        self.cancelled.retain(|position| skipped.contains(position));
+        self.replayed.clear();
+        self.jobs.extend(
+            skipped
+                .into_iter()
+                .map(|position| (position, Job::Finished)),
+        );
     }
 }
 
@@ -197,6 +218,13 @@ impl Topic {
         let logs = self.partitions.iter().enumerate();
         logs.flat_map(|(index, log)| log.visible().map(move |offset| (index, offset)))
             .collect()
+    }
+
+    /// Returns the jobs that are finished after a queue's reset to the earliest or latest offsets.
+    pub(super) fn skipped_by_reset(&self, queue: usize, to_latest: bool) -> Vec<Position> {
+        let redriven = self.queues[queue].returned.keys().copied();
+        let all = self.positions().into_iter().chain(redriven);
+        all.filter(|_| to_latest).collect()
     }
 
     /// Returns the partition and offset of the newest committed record with `key`. A key lookup

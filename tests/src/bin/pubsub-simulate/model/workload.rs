@@ -5,7 +5,7 @@
 
 use super::choices::{Choices, Choose, Phrase};
 use super::faults::Fault;
-use super::operation::{Action, Operation, Protocol, Verdict};
+use super::operation::{Action, Operation, Proposed, Protocol, Verdict};
 use super::plan::{Plan, Setup};
 use super::record::{Payload, Sample};
 use super::sqs::{Queue, Step};
@@ -42,6 +42,7 @@ const USES: &[Feature] = &[
     GRANTS,
     VALUES,
     SQS,
+    PREVIEWS,
 ];
 /// What operators and machines do meanwhile. A seed enables one to three of these too.
 const CHANGES: &[Feature] = &[
@@ -337,6 +338,40 @@ const RETENTION: Feature = Feature {
     ],
 };
 
+const PREVIEWS: Feature = Feature {
+    weight: 3,
+    enable: |_| {},
+    phrases: &[
+        |c| {
+            let purge = c.previewed(|c| Proposed::Purge { pick: c.pick() });
+            vec![c.take(), c.any_ack(), c.disruption(), purge]
+        },
+        |c| {
+            let reset = c.previewed(|c| Proposed::Reset {
+                to_latest: c.rng.random(),
+            });
+            vec![c.take(), c.any_ack(), c.disruption(), reset, c.take()]
+        },
+        |c| {
+            let cancel = c.with(|c| Action::Cancel {
+                queue: c.queue,
+                pick: c.pick(),
+            });
+            let replay = c.previewed(|c| Proposed::Replay { pick: c.pick() });
+            vec![
+                c.publish(),
+                c.take(),
+                cancel,
+                c.any_ack(),
+                replay,
+                c.disruption(),
+                c.take(),
+                c.ack_expired(),
+            ]
+        },
+    ],
+};
+
 const STREAMS: Feature = Feature {
     weight: 2,
     enable: |_| {},
@@ -458,9 +493,10 @@ const SQS: Feature = Feature {
             ];
             operations.extend([receive, c.disruption(), timeout]);
 
-            let last = match c.rng.random() {
-                true => Step::Redrive,
-                false => Step::Delete { pick: c.pick() },
+            let last = match c.rng.random_range(0..3) {
+                0 => Step::Redrive,
+                1 => Step::Move,
+                _ => Step::Delete { pick: c.pick() },
             };
             operations.extend([Step::Receive, last].map(|it| c.on(Action::Sqs(Queue::Failed, it))));
             operations
@@ -836,7 +872,7 @@ pub(crate) fn tours() -> Vec<Plan> {
             TOPICS,
         ],
         &[SHARE_GROUPS, QUEUES, DEAD_LETTERS, GRANTS, MIRRORING, SQS],
-        &[RECORDS, REPLICAS, DRAINS, VALUES],
+        &[RECORDS, REPLICAS, DRAINS, VALUES, PREVIEWS],
     ];
     let tour = |features: &[Feature]| {
         let mut c = choices(0);

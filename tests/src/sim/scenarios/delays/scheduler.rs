@@ -119,7 +119,7 @@ impl Scheduler {
         let Some(id) = world.rng.pick(&history.newest()) else {
             return;
         };
-        let request = (self.topic, Some(Uuid::from_u64_pair(0, id)));
+        let request = (self.topic, Some(Uuid::from_u64_pair(0, id)).into());
         let (offsets, _) = self.delays.cancel(&[request]);
         if offsets.is_empty() {
             return;
