@@ -31,7 +31,7 @@ export function purge(name) {
     withdraw();
     const isCurrent = step.mark();
     const before = given('before').trim();
-    /** @type {Place} */
+    /** @type {Bound} */
     const bound = before ? await parseBound(before, given('partition')) : { from: '', partition: onePartition(undefined, given('partition')) };
     if (before && (bound.offset ?? bound.ms) === undefined) throw new Error('Enter an offset, a time or an age.');
     if (!isCurrent()) return;

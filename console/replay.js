@@ -47,5 +47,5 @@ export function replay({ group, topic }) {
   dialog(`Replay ${topic} in ${group}`, ask, understood, step.element, outcome);
 }
 
-/** @param {Place} place */
+/** @param {Bound} place */
 const textOf = ({ from, partition }) => (partition === undefined ? from : `offset:${partition}:${from}`);

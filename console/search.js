@@ -69,7 +69,7 @@ async function parse(given, partitions) {
   if (header) filters.push(condition(header.startsWith('header:') ? header : `header:${header}`));
   if (value) filters.push(pointer ? condition(`value:${pointer}=${value}`) : valueFilter(value));
 
-  /** @type {Place} */
+  /** @type {Bound} */
   const start = from ? await parsePlace(from, partitions) : { from: '' };
   return { filters, from: start.from, partition: onePartition(start.partition, partition) };
 }

@@ -57,7 +57,7 @@ type Editable = {
 type Unit = { print: (number: number) => string; parse: (text: string, label: string) => Promise<number> };
 
 /** A position as the API's `from`, its offset or its time in ms since 1970, and the partition that it is limited to. */
-type Place = { from: string; offset?: number; ms?: number; by_created?: boolean; partition?: number };
+type Bound = { from: string; offset?: number; ms?: number; by_created?: boolean; partition?: number };
 
 /** What an operation would do. `from` and `to` are a log start, or in a reset the offset that the group reads next. */
 type Preview = { summary: string[]; loses_work: boolean; topics: { topic: string; partitions: { partition: number; from: number; to: number }[] }[] };

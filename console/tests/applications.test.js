@@ -415,9 +415,9 @@ test('users are offered what their grants allow, and brokers accept all of it', 
   assert.deepEqual(await offers(reader, 'topics/parcels/delayed', '1 record pending'), ['Refresh']);
 
   const manager = await user(['read', 'manage'], 'groups/couriers');
-  assert.deepEqual(await offers(manager, 'groups/couriers/dead-letters', 'order-1'), ['Reset…', 'Delete…', 'Pause', 'Select all', 'Refresh', 'Discard…']);
+  assert.deepEqual(await offers(manager, 'groups/couriers/dead-letters', 'order-1'), ['Reset…', 'Delete…', 'Pause', 'Replay…', 'Select all', 'Refresh', 'Discard…']);
   assert.deepEqual(await offers(manager, 'topics/parcels/delayed', '1 record pending'), ['Cancel all…', 'Refresh']);
-  assert.deepEqual(await offers(manager, 'groups/couriers/jobs', '0:2'), ['Reset…', 'Delete…', 'Pause', 'Look up…', 'Retry all now', 'Retry now']);
+  assert.deepEqual(await offers(manager, 'groups/couriers/jobs', '0:2'), ['Reset…', 'Delete…', 'Pause', 'Replay…', 'Look up…', 'Retry all now', 'Retry now']);
   await button(manager, 'Retry now: 0:2').click();
   await sees(manager, '1 job released');
   await button(manager, '0:2').click();

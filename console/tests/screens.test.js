@@ -402,7 +402,7 @@ test('errors stay, and are worded for the console', async () => {
   // The page has been drawn again once it shows a new record.
   await api('POST', 'topics/noisy/publish', { value: 1 });
   await cell(page, '0:0').waitFor();
-  assert.match(await content(page), /Use an offset or a time/);
+  assert.match(await content(page), /use earliest, latest, an offset/i);
 
   /** @param {string} name */
   async function refusal(name) {
@@ -443,6 +443,7 @@ test('every dialog fits long names, and closes when the user leaves its page', a
     [`topics/${LONG}/delayed`, '{"n":1}'],
     [`groups/${LONG}`, 'Reset…'],
     [`groups/${LONG}`, 'Delete…'],
+    [`groups/${LONG}`, 'Replay…'],
     [`groups/${LONG}/jobs`, '0:3'],
     [`groups/${LONG}/dead-letters`, 'Redrive all…'],
     [`groups/${LONG}/dead-letters`, 'Discard 0:0'],
@@ -453,7 +454,7 @@ test('every dialog fits long names, and closes when the user leaves its page', a
     await press(page, name);
     await page.getByText('Computing the effect').waitFor({ state: 'detached' });
     assert.ok(await page.getByRole('dialog').evaluate((dialog) => dialog.scrollWidth <= dialog.clientWidth), `${name} overflows`);
-    const field = page.locator('dialog input').first();
+    const field = page.locator('dialog input:visible').first();
     const first = (await field.count()) ? field : button(page, 'Close');
     assert.ok(await first.evaluate((element) => element === document.activeElement), `${name} starts at its first field, or else at Close`);
     await page.goBack();

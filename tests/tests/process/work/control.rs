@@ -86,7 +86,7 @@ async fn failed_jobs_are_listed_and_retried_now_in_the_order_of_their_keys() {
         group
             .cli("set", &options)
             .await
-            .contains("3600s, multiplied by 1.5")
+            .contains("1h, multiplied by 1.5")
     );
     let taken = group.take(1, 10, 15_000).await;
     assert_eq!(offsets(&taken), [0, 2, 3]);

@@ -109,7 +109,7 @@ async fn a_rate_limit_holds_jobs_back_says_so_and_wakes_workers() {
     );
     let shown = group.cli("set", &options).await;
     assert!(
-        shown.contains("1 record(s) per 3600s") && shown.contains("up to 50%"),
+        shown.contains("1 record(s) per 1h") && shown.contains("up to 50%"),
         "{shown}"
     );
 
