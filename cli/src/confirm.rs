@@ -52,7 +52,7 @@ impl Confirmation<'_> {
         let preview = self
             .preview()
             .await
-            .map_err(|error| self.explained(error))?;
+            .map_err(|error| self.explained(error, false))?;
         if args.dry_run {
             output.print(&preview, described);
             return Ok(None);
@@ -84,13 +84,13 @@ impl Confirmation<'_> {
             );
         }
         let confirmed = self.admin.confirm(preview, self.owner_uid).await;
-        confirmed.map_err(|error| self.explained(error))
+        confirmed.map_err(|error| self.explained(error, true))
     }
 
     /// Names `--yes` if the preview may be the obstacle. While records keep arriving, each preview of a
     /// topic's deletion is outdated.
-    fn explained(&self, error: CallError) -> Failure {
-        let is_outdated = error.problem_code() == Some(ProblemCode::Conflict);
+    fn explained(&self, error: CallError, was_shown: bool) -> Failure {
+        let is_outdated = was_shown && error.problem_code() == Some(ProblemCode::Conflict);
         let is_avoidable = !matches!(self.proposal, Proposal::Replay { .. });
         match is_avoidable && (is_outdated || matches!(error, CallError::Unavailable { .. })) {
             true => Failure::from(error).hint("--yes skips the preview"),

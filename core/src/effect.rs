@@ -50,12 +50,16 @@ pub fn is_confirmed(shown: &Preview, now: &Preview) -> bool {
     );
 
     let by_id = BTreeMap::from_iter(shown.topics.iter().map(|it| (it.topic_id, it)));
+    // The first attempt to configure a queue may have created its dead-letter topic.
+    let may_add_topic = matches!(now.proposal, Proposal::ConfigureQueue { .. });
     now.topics.iter().all(|now| {
-        by_id.get(&now.topic_id).is_some_and(|shown| {
-            covers(shown, now)
-                && (is_lasting || now.deleted_records <= shown.deleted_records)
-                && (!moves_group || is_unmoved(shown, now) || now.groups.is_empty())
-        })
+        let is_harmless = may_add_topic && sentences(now).is_empty();
+        is_harmless
+            || by_id.get(&now.topic_id).is_some_and(|shown| {
+                covers(shown, now)
+                    && (is_lasting || now.deleted_records <= shown.deleted_records)
+                    && (!moves_group || is_unmoved(shown, now) || now.groups.is_empty())
+            })
     })
 }
 
@@ -129,7 +133,7 @@ pub fn sentences(effect: &TopicEffect) -> Vec<String> {
         );
         add(
             *repeated,
-            format!("{subject} gets {repeated} {done} of {topic} again."),
+            format!("{subject} gets {about}{repeated} {done} of {topic} again."),
         );
         add(
             *dead_letters,

@@ -50,6 +50,14 @@ impl Topic {
         )
     }
 
+    /// Returns whether a queue on this topic can have dead letters in the topic `letters`. Those from
+    /// before it named another one are still in the default topic.
+    pub(crate) fn sends_letters_to(&self, named: Option<&TopicName>, letters: &str) -> bool {
+        [named, None]
+            .into_iter()
+            .any(|it| self.dead_letter_name(it) == letters)
+    }
+
     /// Finds a topic in an image by its name.
     fn named(image: &Image, name: &TopicName) -> Option<Self> {
         let (id, entry) = image.topic_by_name(name)?;

@@ -16,7 +16,8 @@ Examples:
   pubsub group replay mailers --topic orders --from 2026-05-01T09:00 --to 2026-05-01T09:40
 
 Workers can keep running. Unfinished jobs stay as they are, and cancelled jobs stay cancelled. A replayed job
-has the header `replay-id`, which is the same in all of its attempts.";
+has the header `replay-id`, which is the same in all of its attempts. PARTITION:OFFSET replays only that
+partition. Write offset:2:30 if it looks like a time.";
 
 /// Arguments of `pubsub group replay`.
 #[derive(Debug, Args)]

@@ -459,6 +459,8 @@ pub struct DeadLetter {
     /// The offset of a newer record with the same key as the job's record. If compaction has
     /// removed the job's record, the key for the dead letter is read from this newer record.
     pub successor: Option<Offset>,
+    /// The replay to which the job belongs.
+    pub replay: Option<u64>,
 }
 
 /// The outcome of a dead-letter write.

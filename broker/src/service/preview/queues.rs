@@ -63,6 +63,10 @@ impl Survey<'_> {
         queue.is_queue = true;
         queue.repeated = replayed.iter().map(|(_, from, end)| end - from).sum();
         let mut effect = TopicEffect::of_group(topic.name.to_string(), topic.id, windows, queue);
+        let description = self.service.describe_group(group).await?;
+        let mut queues = description.working_on.iter();
+        effect.is_upper_bound =
+            queues.any(|it| it.topic == topic.id && !it.settings.filter.is_empty());
         (effect.replayed, effect.cancelled_jobs) = (replayed, cancelled_jobs);
         Ok(effect)
     }
@@ -153,7 +157,6 @@ impl Survey<'_> {
 
         let reader = exports.progress(group, description, topic).await?;
         let mut loss = reader.effect();
-        loss.lost = reader.redriven_jobs;
         let mut moves = Vec::new();
         for (partition, log) in (0..).zip(self.shown_logs(topic).await?) {
             let finished = &reader.finished[partition as usize];
@@ -168,7 +171,7 @@ impl Survey<'_> {
             loss.lost += finished.lacking(&unread);
         }
 
-        // Open and redriven jobs are included, although a filter may still let them run.
+        // Open jobs are included, although a filter may still let them run.
         let mut effect = TopicEffect::of_group(topic.name.to_string(), topic.id, moves, loss);
         effect.is_upper_bound = true;
         Ok(Some(effect))

@@ -145,8 +145,10 @@ impl GroupProgress {
             .filter(|it| it.letter_topic == Some(topic.id));
         let sources = queues.filter_map(|it| {
             let source = Topic::of(image, it.topic)?;
-            let destination = source.dead_letter_name(it.settings.dead_letter_topic.as_ref());
-            (destination == topic.name.as_str()).then_some(source)
+            let named = it.settings.dead_letter_topic.as_ref();
+            source
+                .sends_letters_to(named, topic.name.as_str())
+                .then_some(source)
         });
         Self {
             group,

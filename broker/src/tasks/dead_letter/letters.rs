@@ -5,6 +5,7 @@ use crate::cooldown::Cooldown;
 use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::control::image::TopicEntry;
 use pubsub_core::group::work::DeadLetter;
+use pubsub_core::group::work::REPLAY_HEADER;
 use pubsub_core::group::work::dead_letters::{
     ATTEMPTS_HEADER, COMPACTED_HEADER, COPY_HEADER, DESTINATION_HEADER, GROUP_HEADER, ID_HEADER,
     OFFSET_HEADER, PARTITION_HEADER, PUBLISHED_HEADER, REASON_HEADER, TOPIC_HEADER,
@@ -129,6 +130,12 @@ pub(super) fn copy(
 
     let mut added = history(dead_letter, topic);
     added.push((PUBLISHED_HEADER, Some(record.timestamp_ms.to_string())));
+    // After a redrive, the handler must still tell this job from its first run.
+    added.extend(
+        dead_letter
+            .replay
+            .map(|id| (REPLAY_HEADER, Some(id.to_string()))),
+    );
     if is_redriven {
         added.retain(|(name, _)| !ORIGIN_HEADERS.contains(name));
     }

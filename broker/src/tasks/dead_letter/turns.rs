@@ -166,6 +166,7 @@ mod tests {
             to: None,
             principal: None,
             successor: None,
+            replay: None,
         }]);
         turns.add(jobs.pop().unwrap(), Some(tenant));
     }

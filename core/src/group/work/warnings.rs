@@ -136,6 +136,11 @@ fn not_retroactive(queue: &WorkingOn, change: &SettingsChange) -> Vec<String> {
             "open job(s) stay unordered among themselves",
         ),
         (
+            new.dead_letter_topic != old.dead_letter_topic,
+            queue.dead_letters.map_or(0, |pending| pending.count),
+            "pending dead letter(s) stay in the previous topic: to list or redrive them, name it again",
+        ),
+        (
             new.filter != old.filter,
             counts.filtered,
             "record(s) that the previous filter skipped stay skipped: reset the group to get them",

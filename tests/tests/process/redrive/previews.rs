@@ -275,6 +275,17 @@ async fn a_shorter_retention_of_dead_letters_names_those_of_other_groups() {
     .await;
     let (code, output) = queue.cli(&format!("{set} --dead-letter-retention 7")).await;
     assert_eq!(code, 2, "{output}");
+
+    // The dead letters stay where they are, and stay protected.
+    other
+        .set(json!({"dead_letter_topic": unique("elsewhere")}))
+        .await;
+    refused(
+        &queue,
+        &format!("topic purge {}.dead", queue.topic.name),
+        &[&shown],
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -330,4 +341,28 @@ async fn ambiguous_positions_are_refused() {
         assert!(code == 2 && output.contains(advice), "{output}");
     }
     assert_eq!((queue.records(0).await.len(), queue.lag().await), (10, 6));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replayed_job_keeps_its_replay_id_through_a_redrive_which_no_filter_stops() {
+    let cluster = CLUSTER.get().await;
+    let queue = Queue::create(&cluster, "rf=2").await;
+    publish_keyed(&queue.topic, 0..1).await;
+    queue.drain(1).await;
+    let proposal =
+        json!({"replay": {"group": queue.group, "topic": queue.topic.name, "from": "earliest"}});
+    let shown = preview(&queue, proposal).await;
+    assert_eq!(confirm(&queue, &shown).await, 200);
+    queue.fail(1).await;
+
+    queue
+        .set(json!({"filter": [{"equals": "another key"}]}))
+        .await;
+    assert_eq!(queue.redrive().await, (1, 0, 0));
+    let job = &queue.take(1).await[0];
+    assert_eq!(
+        job["headers"]["replay-id"],
+        shown["at_ms"].to_string(),
+        "{job}"
+    );
 }

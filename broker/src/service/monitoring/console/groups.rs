@@ -135,8 +135,10 @@ pub(in crate::service) async fn depending_on(
     let has_redrives = image.topics.get(&topic).is_some_and(|it| it.has_redrives);
     let is_destination = |it: &TopicProgress| {
         let source = Topic::of(&image, it.topic);
-        let name = source.map(|source| source.dead_letter_name(it.dead_letter_topic.as_ref()));
-        name.as_deref() == name_of(&image, topic)
+        let both = source.zip(name_of(&image, topic));
+        both.is_some_and(|(source, name)| {
+            source.sends_letters_to(it.dead_letter_topic.as_ref(), name)
+        })
     };
     let depends = |it: &TopicProgress| {
         let has_jobs = it.in_flight.is_some() && it.lag != Some(0);

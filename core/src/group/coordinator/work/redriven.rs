@@ -102,7 +102,8 @@ impl Work {
             prefix: None,
         };
         let name = self.entry(id.topic).map(|entry| entry.name.as_str());
-        peek.filter.push(equals(GROUP_HEADER, id.group.as_str()));
+        // The queue's own filter is dropped, because it would use up a dead letter without running it.
+        peek.filter = vec![equals(GROUP_HEADER, id.group.as_str())];
         peek.filter.extend(name.map(|it| equals(TOPIC_HEADER, it)));
         peek.dead_letters = DeadLetterMode::All;
     }

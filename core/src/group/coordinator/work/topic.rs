@@ -430,6 +430,7 @@ impl Topic {
                     to: self.settings.dead_letter_topic.clone(),
                     principal: self.settings.dead_letter_principal.clone(),
                     successor: job.successor,
+                    replay: queue.replay_of(job.offset),
                 });
             }
         }

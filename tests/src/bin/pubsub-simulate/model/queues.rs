@@ -143,7 +143,10 @@ impl Run {
             .get(&position)
             .map(u64::to_string);
         ensure!(
-            job["headers"][REPLAY_HEADER] == json!(replay) || model.has_lost_end,
+            // A dead letter keeps the header, and so does a record that is published from one.
+            job["headers"][REPLAY_HEADER] == json!(replay)
+                || model.has_lost_end
+                || (replay.is_none() && record.failed_in().is_some()),
             "its replay is not {replay:?}: {}",
             job["headers"]
         );
