@@ -53,10 +53,16 @@ func work(ctx context.Context, client *sqs.Client, url *string) {
 		}
 
 		var done []types.DeleteMessageBatchRequestEntry
+		stopped := map[int]bool{}
 		for _, message := range received.Messages {
 			number := parse(message.Body)
+			// A response can have several messages of a FIFO group. Those behind a failed one must wait for it.
+			if stopped[number%7] {
+				continue
+			}
 			if number%10 == 0 && !failed[number] {
 				failed[number] = true
+				stopped[number%7] = strings.HasSuffix(*url, ".fifo")
 				fmt.Println("failed", number)
 				continue
 			}
