@@ -137,6 +137,11 @@ impl Service {
         self.broker.image()
     }
 
+    /// Follows the result of [`Self::current_image`].
+    pub(crate) fn images(&self) -> watch::Receiver<Option<Arc<Image>>> {
+        self.broker.images()
+    }
+
     pub(crate) fn cluster_id(&self) -> watch::Receiver<Option<ClusterId>> {
         self.control.cluster.clone()
     }

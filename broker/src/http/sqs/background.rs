@@ -2,7 +2,6 @@
 //! leads. The work is stored in the topics, so it passes on with that leadership.
 
 use super::mover;
-use crate::cluster::DependencyEnded;
 use crate::http::serve::App;
 use crate::service::queue::sqs::{Queue, deletion};
 use crate::service::topics::Topic;
@@ -27,9 +26,9 @@ enum Work {
 }
 
 /// # Errors
-/// Fails if the control task has exited. The process must then exit.
+/// Fails if some of the work has panicked.
 pub(in crate::http) async fn run(app: App, cancel: CancellationToken) -> anyhow::Result<()> {
-    let mut images = app.cluster_layer().images();
+    let mut images = app.images();
     let mut begun: BTreeSet<(TopicId, Work)> = BTreeSet::new();
     let mut running = JoinSet::new();
     loop {
@@ -48,7 +47,7 @@ pub(in crate::http) async fn run(app: App, cancel: CancellationToken) -> anyhow:
 
         tokio::select! {
             () = cancel.cancelled() => return Ok(()),
-            changed = images.changed() => anyhow::ensure!(changed.is_ok(), DependencyEnded("the control task")),
+            Ok(()) = images.changed() => {}
             Some(ended) = running.join_next() => {
                 begun.remove(&ended?);
             }

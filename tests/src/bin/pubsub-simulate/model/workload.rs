@@ -861,7 +861,7 @@ pub(crate) fn plan(seed: u64) -> Plan {
 /// Returns plans that together send every kind of request. None restarts a broker, because its
 /// metrics show what it has served.
 pub(crate) fn tours() -> Vec<Plan> {
-    let tours: [&[Feature]; 3] = [
+    let tours: [&[Feature]; 4] = [
         &[
             GROUPS,
             TRANSACTIONS,
@@ -872,7 +872,9 @@ pub(crate) fn tours() -> Vec<Plan> {
             TOPICS,
         ],
         &[SHARE_GROUPS, QUEUES, DEAD_LETTERS, GRANTS, MIRRORING, SQS],
-        &[RECORDS, REPLICAS, DRAINS, VALUES, PREVIEWS],
+        &[RECORDS, REPLICAS, DRAINS, VALUES],
+        // Its only broker is never killed.
+        &[RECORDS, PREVIEWS],
     ];
     let tour = |features: &[Feature]| {
         let mut c = choices(0);
