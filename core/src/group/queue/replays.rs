@@ -3,11 +3,11 @@
 //! A replay only makes offsets unfinished. The scan then finds them like any other jobs.
 
 use super::Queue;
-use crate::backup::{Marks, Replay};
+use crate::backup::{Marks, Replay, Span};
 use crate::ids::Offset;
 use crate::limits::{REPLAY_RANGES_MAX, REPLAYS_MAX, WORK_CANCELLED_RANGES_MAX};
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Replays {
     /// Oldest first. An offset belongs to the newest one that has it. Finished replays stay for a
     /// while, so that a repeated request starts nothing.
@@ -28,6 +28,10 @@ impl Replays {
     pub(super) fn ranges(&self) -> usize {
         let replayed: usize = self.all.iter().map(|it| it.offsets.spans().len()).sum();
         replayed + self.cancelled.spans().len()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.ranges() * size_of::<Span>()
     }
 
     /// Beyond the limit, the oldest ranges become one, so that no cancelled job is ever replayed.
@@ -94,7 +98,7 @@ impl Queue {
     }
 
     pub(in crate::group) fn has_room_for_replay(&self, offsets: &Marks) -> bool {
-        let running = self.running_replays(|from, end| self.next_unfinished(from) < end);
+        let running = self.running_replays(|from| self.next_unfinished(from));
         let ranges: usize = running.iter().map(|it| it.offsets.spans().len()).sum();
         running.len() < REPLAYS_MAX && ranges + offsets.spans().len() <= REPLAY_RANGES_MAX
     }
@@ -102,11 +106,11 @@ impl Queue {
     /// Returns the replays with only their unfinished ranges, if they have any.
     pub(super) fn running_replays(
         &self,
-        is_unfinished: impl Fn(Offset, Offset) -> bool,
+        next_unfinished: impl Fn(Offset) -> Offset,
     ) -> Vec<Replay> {
-        let replays = self.replays.all.iter();
-        let replays = replays.map(|it| remainder(it, &is_unfinished));
-        replays.filter(|it| !it.offsets.is_empty()).collect()
+        let mut replays = remainders(&self.replays.all, Marks::default(), next_unfinished);
+        replays.retain(|it| !it.offsets.is_empty());
+        replays
     }
 
     /// Makes [replayable](Self::replayable) offsets unfinished. The log must already have the queue's
@@ -133,18 +137,8 @@ impl Queue {
             return;
         }
 
-        // The new replay's offsets are unfinished again, but no longer belong to an older one.
-        let is_unfinished = |mut from: Offset, end: Offset| {
-            loop {
-                let unfinished = self.next_unfinished(from);
-                from = replay.offsets.skip(unfinished);
-                if from == unfinished || from >= end {
-                    return from < end;
-                }
-            }
-        };
-        let older = self.replays.all.iter();
-        let mut all = Vec::from_iter(older.map(|it| remainder(it, is_unfinished)));
+        let newer = replay.offsets.clone();
+        let mut all = remainders(&self.replays.all, newer, |from| self.next_unfinished(from));
         let first_finished = all.iter().position(|it| it.offsets.is_empty());
         if let Some(index) = first_finished.filter(|_| all.len() >= REPLAYS_MAX) {
             all.remove(index);
@@ -172,15 +166,29 @@ impl Queue {
     }
 }
 
-/// Returns a replay without the ranges that are wholly finished.
-fn remainder(replay: &Replay, is_unfinished: impl Fn(Offset, Offset) -> bool) -> Replay {
-    let ranges = replay
-        .offsets
-        .spans()
-        .iter()
-        .map(|(from, end, _)| (*from, *end));
-    let unfinished = ranges.filter(|(from, end)| is_unfinished(*from, *end));
-    Replay::new(replay.id, Marks::of(unfinished))
+/// Returns each replay with only the ranges in which it has unfinished jobs. An offset of a later
+/// replay, or of `newer`, is not its job.
+fn remainders(
+    replays: &[Replay],
+    mut newer: Marks,
+    next_unfinished: impl Fn(Offset) -> Offset,
+) -> Vec<Replay> {
+    let mut remainders = Vec::new();
+    for replay in replays.iter().rev() {
+        let has_job = |&(mut from, end): &(Offset, Offset)| loop {
+            let unfinished = next_unfinished(from);
+            from = newer.skip(unfinished);
+            if from == unfinished || from >= end {
+                return from < end;
+            }
+        };
+        let ranges = replay.offsets.spans().iter();
+        let left = Marks::of(ranges.map(|(from, end, _)| (*from, *end)).filter(has_job));
+        newer = newer.with(left.spans());
+        remainders.push(Replay::new(replay.id, left));
+    }
+    remainders.reverse();
+    remainders
 }
 
 #[cfg(test)]
@@ -245,6 +253,19 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_replay_is_over_once_only_the_jobs_of_a_newer_one_are_left_in_its_range() {
+        let mut queue = Queue::default();
+        queue.finish(0, 2);
+        queue.begin_replay(Replay::new(1, ranges([0, 1])));
+        queue.finish(0, 1);
+        queue.begin_replay(Replay::new(2, ranges([0])));
+        queue.finish(1, 2);
+
+        let saved = queue.export(0, &Progress::default());
+        assert_eq!(saved[0].replays, [Replay::new(2, ranges([0]))]);
     }
 
     #[test]
