@@ -1,6 +1,8 @@
 //! Decides whether a value matches its topic's format and schema. It judges the bytes that a Kafka
 //! consumer would receive, so every protocol gets the same verdict.
 
+mod cost;
+mod patterns;
 mod schema;
 
 pub use schema::CompiledSchema;
@@ -10,6 +12,8 @@ use crate::wire::formats::ValueFormat;
 use serde_json::value::RawValue;
 use std::fmt;
 use std::sync::Arc;
+
+const REASON_BYTES_MAX: usize = 300;
 
 /// What a topic requires of its values.
 #[derive(Clone)]
@@ -56,7 +60,7 @@ impl Rules {
     /// Returns an upper bound for the work of checking values of this total size, as the number of
     /// times that a byte is visited.
     pub fn cost(&self, bytes: usize) -> usize {
-        let passes = self.schema.as_ref().map_or(1, |it| it.subschemas());
+        let passes = self.schema.as_ref().map_or(1, |it| it.passes());
         bytes.saturating_mul(passes)
     }
 
@@ -100,6 +104,14 @@ impl fmt::Display for Violation {
             path => write!(f, "the value is invalid at {path}: {}", self.reason),
         }
     }
+}
+
+fn shortened(mut text: String) -> String {
+    if text.len() > REASON_BYTES_MAX {
+        text.truncate(text.floor_char_boundary(REASON_BYTES_MAX));
+        text.push('…');
+    }
+    text
 }
 
 #[cfg(test)]

@@ -119,3 +119,85 @@ fn only_elements_outside_strings_count_toward_the_limit() {
     let told = fault(&rules, format!("[{commas}0]").as_bytes()).unwrap();
     assert!(told.contains("500000 elements"), "{told}");
 }
+
+fn nested(levels: usize, applicator: &str, unevaluated: &str) -> Value {
+    let innermost = json!({"properties": {"a": {}}});
+    (0..levels).fold(
+        innermost,
+        |inner, _| json!({applicator: [inner], unevaluated: false}),
+    )
+}
+
+#[test]
+fn keywords_that_repeat_their_subschemas_count_each_repetition() {
+    for applicator in ["allOf", "anyOf", "oneOf"] {
+        for unevaluated in ["unevaluatedProperties", "unevaluatedItems"] {
+            assert!(compile(nested(6, applicator, unevaluated)).is_ok());
+            let told = compile(nested(28, applicator, unevaluated))
+                .err()
+                .unwrap_or_default();
+            assert!(told.contains("repeats those inside it"), "{told}");
+        }
+    }
+
+    // Each of these applies to another part of the value.
+    let closed = |inner| json!({"properties": {"a": inner}, "unevaluatedProperties": false});
+    let deep = (0..25).fold(json!({}), |inner, _| closed(inner));
+    assert!(compile(deep).unwrap().passes() < 200);
+}
+
+#[test]
+fn a_pattern_costs_as_many_matches_as_can_be_under_way() {
+    for pattern in ["a[ab]{2000}c", "^[ab]*a[ab]{2000}c", "(a|b|ab){1500}c"] {
+        for schema in [
+            json!({"pattern": pattern}),
+            json!({"patternProperties": {pattern: {}}}),
+        ] {
+            let told = compile(schema).err().unwrap_or_default();
+            assert!(told.contains("under way"), "{pattern}: {told}");
+        }
+    }
+
+    for pattern in [
+        "^.{0,4096}$",
+        r"^[\s\S]{1,5000}$",
+        r"^\p{L}{1,100}$",
+        r"^([a-z0-9-]{1,63}\.){1,127}[a-z]{2,63}$",
+        r"^[\w.+-]{1,64}@[\w.-]{1,255}\.[a-z]{2,63}$",
+        "[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}",
+    ] {
+        let compiled = compile(json!({"pattern": pattern})).expect(pattern);
+        assert!(compiled.passes() <= 512, "{pattern}: {}", compiled.passes());
+    }
+}
+
+#[test]
+fn a_complex_schema_refuses_a_value_whose_check_would_take_too_long() {
+    let rules = with_schema(json!({"items": {"pattern": "a[ab]{500}c"}}));
+    let value = |bytes: usize| json!(["b".repeat(bytes)]).to_string();
+    let told = |bytes| fault(&rules, value(bytes).as_bytes()).unwrap();
+    assert!(told(1_000).contains("does not match"));
+    assert!(told(1_000_000).contains("so complex"));
+}
+
+#[test]
+fn a_stored_schema_beyond_the_limits_matches_no_value_and_says_why() {
+    let schema = nested(28, "allOf", "unevaluatedProperties");
+    let rules = Rules {
+        format: ValueFormat::Json,
+        schema: Some(CompiledSchema::stored(&schema.into()).into()),
+    };
+    let told = fault(&rules, br#"{"a":1}"#).unwrap();
+    assert!(told.contains("must be changed"), "{told}");
+}
+
+#[test]
+fn a_schema_with_an_email_pattern_takes_a_small_part_of_the_cache() {
+    for pattern in [
+        r"^[^@\s]{1,64}@[^@\s]{1,255}$",
+        r"^[\w.+-]{1,64}@[\w.-]{1,255}\.[a-z]{2,63}$",
+    ] {
+        let bytes = compile(json!({"pattern": pattern})).unwrap().bytes();
+        assert!(bytes < 1 << 20, "{pattern}: {bytes}");
+    }
+}

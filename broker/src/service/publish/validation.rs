@@ -74,9 +74,19 @@ impl Values {
         }
     }
 
-    fn check(&self, rules: &Rules, explained_max: usize) -> Result<Findings, BatchError> {
+    /// Skips the remaining values once the request is gone.
+    fn check(
+        &self,
+        rules: &Rules,
+        explained_max: usize,
+        is_abandoned: impl Fn() -> bool,
+    ) -> Result<Findings, BatchError> {
         let mut findings = Findings::default();
-        let mut check = |value: Option<&[u8]>| rules.check(value, &mut findings, explained_max);
+        let mut check = |value: Option<&[u8]>| {
+            if !is_abandoned() {
+                rules.check(value, &mut findings, explained_max);
+            }
+        };
         match self {
             Self::Batch(batch, _) => batch.each_value(check)?,
             Self::Listed(values) => values.iter().for_each(|value| check(value.as_deref())),
@@ -122,10 +132,10 @@ pub(crate) async fn first_invalid(
 /// Checks values that are about to be published, and counts the invalid ones in a metric.
 ///
 /// # Errors
-/// 401 or 403 unless the caller may publish. 500 if this release cannot compile the schema.
+/// 401 or 403 unless the caller may publish.
 ///
 /// # Cancel safety
-/// A validation that has begun runs to its end, and keeps its share of the pool until then.
+/// A validation that has begun ends with its current value, and keeps its share of the pool until then.
 pub(in crate::service) async fn findings(
     service: &Service,
     cx: &Context,
@@ -139,10 +149,12 @@ pub(in crate::service) async fn findings(
 
     let bytes = values.bytes();
     let checked = if rules.cost(bytes) <= INLINE_COST_MAX {
-        values.check(&rules, explained_max)
+        values.check(&rules, explained_max, || false)
     } else {
         let turn = validator.turn(topic.id).await;
-        let check = move || values.check(&rules, explained_max);
+        let waiting = Arc::new(());
+        let caller = Arc::downgrade(&waiting);
+        let check = move || values.check(&rules, explained_max, || caller.strong_count() == 0);
         let memory = bytes.saturating_mul(PARSED_BYTES_PER_BYTE);
         validator.run(memory, Some(turn), check).await?
     };
@@ -179,7 +191,10 @@ pub(in crate::service) async fn check_schema(
     service: &Service,
     schema: &Schema,
 ) -> ServiceResult<()> {
-    let compiled = service.validator.compile(schema).await?;
+    let compiled = service
+        .validator
+        .compile(schema, CompiledSchema::new)
+        .await?;
     compiled.map(drop).map_err(|reason| {
         let msg = format!("the schema cannot be used: {reason}");
         ServiceError::field("value_error", &["body", "schema"], msg)
@@ -223,10 +238,7 @@ impl Validator {
             return Ok(compiled);
         }
 
-        let compiled = self.compile(schema).await?;
-        let compiled = compiled
-            .map_err(|reason| internal("compile the schema", &std::io::Error::other(reason)))?;
-        let compiled = Arc::new(compiled);
+        let compiled = Arc::new(self.compile(schema, CompiledSchema::stored).await?);
 
         let mut cache = self.cache();
         cache.entry(topic).schema = Some((schema.clone(), Arc::clone(&compiled)));
@@ -234,10 +246,13 @@ impl Validator {
         Ok(compiled)
     }
 
-    async fn compile(&self, schema: &Schema) -> ServiceResult<Result<CompiledSchema, String>> {
+    async fn compile<T: Send + 'static>(
+        &self,
+        schema: &Schema,
+        compile: fn(&Schema) -> T,
+    ) -> ServiceResult<T> {
         let schema = schema.clone();
-        self.run(usize::MAX, None, move || CompiledSchema::new(&schema))
-            .await
+        self.run(usize::MAX, None, move || compile(&schema)).await
     }
 
     async fn turn(&self, topic: TopicId) -> OwnedMutexGuard<()> {

@@ -267,7 +267,14 @@ async fn dead_letters_wait_while_their_topic_enforces_validation() {
 async fn settings_that_cannot_work_are_refused_with_the_cause() {
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, json!({"value_format": "json"})).await;
+    let wrapped = (0..28).fold(
+        json!({"properties": {"a": {}}}),
+        |inner, _| json!({"allOf": [inner], "unevaluatedProperties": false}),
+    );
     for (settings, cause) in [
+        (json!({"schema": wrapped}), "subschemas"),
+        (json!({"schema": {"pattern": "a[ab]{2000}c"}}), "pattern"),
+        (json!({"sqs": {"move_tasks": [{}]}}), "only brokers"),
         (json!({"value_format": "avro"}), "expected one of"),
         (json!({"schema": "{}"}), "must be a JSON object"),
         (json!({"schema": {"type": "text"}}), "at /type"),
