@@ -11,6 +11,7 @@
 #   backlogs         How long a new job waits behind a million others, or beside failed ones (JOBS=n, ROUNDS=3)
 #   pages            Histories, catching up and waiting readers, as in bench-fanout (ARGS="history away waiting", ROUNDS=3)
 #   readers          What many waiting readers cost publishers (READERS=200, SECONDS_EACH=60)
+#   idle             What idle queues, groups, topics, delayed records, grants and tenants cost (ARGS=queues)
 #   idle-partitions  What idle partitions cost (PARTITIONS=30000, SECONDS_EACH=10)
 #   catch-up         What a broker that catches up costs publishers (SECONDS_EACH=10)
 #   sqs-rate         Whether the SQS API moves 0.7 times as many jobs as /publish and /take (ARGS="--rounds 21")
@@ -29,7 +30,7 @@ pages) bench/pages/run.sh "${@:2}" ;;
 backlogs) bench/jobs/run.sh backlogs ;;
 catch-up) bench/scripts/replication.sh catch-up ;;
 soak) bench/scripts/peers.sh --no-peers --soak-minutes "${MINUTES:-30}" "${@:2}" ;;
-mirror | storage-scale | key-lookup | validation)
+mirror | storage-scale | key-lookup | validation | idle)
     program=$(release_program)
     PUBSUB_PROGRAM=$program PYTHONDONTWRITEBYTECODE=1 "bench/scripts/$name.py" "${@:2}"
     ;;

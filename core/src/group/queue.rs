@@ -18,6 +18,7 @@ mod ready;
 mod receives;
 mod redriven;
 mod replays;
+mod resting;
 mod runs;
 mod saved;
 mod scan;
@@ -28,7 +29,6 @@ mod verdicts;
 
 use super::work::OpenRecords;
 use crate::Mono;
-use crate::backup::Span;
 use crate::ids::Offset;
 use crate::limits::{WORK_IN_FLIGHT_MAX, WORK_OPEN_MAX};
 use backlog::{Backlog, Key};
@@ -44,6 +44,7 @@ use ready::{Kind, Ready};
 use receives::Receives;
 use redriven::Letters;
 use replays::Replays;
+pub(super) use resting::{QueueRef, Queues};
 pub(super) use runs::take_run;
 use std::collections::{BTreeMap, BTreeSet};
 pub(super) use suspects::Holding;
@@ -61,8 +62,8 @@ struct Open {
     attempt: u32,
     /// The hash of the record's key, once a scan has read it.
     key: Key,
-    /// Whether the job must be redelivered alone, with no other jobs in the response. Set when the
-    /// job times out at a worker, because the job may have crashed that worker.
+    /// Whether the job must be redelivered apart from ordinary jobs. Set when the job times out at a
+    /// worker, because the job may have crashed that worker.
     alone: bool,
     /// Whether the job was snoozed, or handed back before any worker processed it. Its next
     /// delivery is then not counted as a redelivery after a failure.
@@ -149,7 +150,8 @@ impl State {
     }
 }
 
-/// The state of one partition's jobs for one group.
+/// The state of one partition's jobs for one group. A field that outlasts the jobs must also be kept
+/// in [`resting`].
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     /// All records before this offset are finished.
@@ -221,7 +223,7 @@ pub(super) struct Queue {
     /// Whether a job was delivered again since the topic last decided what to scan.
     pub(super) has_redelivered: bool,
     retries_next: bool,
-    lone_next: bool,
+    suspects_next: bool,
     /// The permanently failed jobs for which the write to the dead-letter topic has not been
     /// requested yet.
     dying: Vec<Offset>,
@@ -327,15 +329,14 @@ impl Queue {
         self.out.len()
     }
 
-    /// Returns the approximate size of the queue in memory.
+    /// Returns the approximate size of the queue's jobs in memory.
     pub(super) fn bytes(&self) -> usize {
         let jobs = self.open.bytes() + self.times.bytes() + self.errors.bytes();
         let keys = self.backlog.bytes() + self.ready.bytes() + self.open_keys.bytes();
         let copies = self.copies.len() * size_of::<(Offset, Offset, Wait)>();
         let out = self.out.len() * size_of::<Offset>();
         let received = self.receives.bytes() + self.followers.len() * size_of::<(Key, Offset)>();
-        let replays = self.replays.ranges() * size_of::<Span>();
-        jobs + keys + copies + out + received + replays + self.done.bytes()
+        jobs + keys + copies + out + received + self.replays.bytes() + self.done.bytes()
     }
 
     /// Returns the number of jobs in each state, and the counts of redelivered, dead-lettered,
@@ -444,7 +445,7 @@ impl Queue {
 
     /// Checks in constant time that the counters and indexes agree with the jobs.
     fn assert_invariants(&self) {
-        let due = [Kind::Again, Kind::Alone, Kind::Isolated].map(|kind| self.ready.count(kind));
+        let due = [Kind::Again, Kind::Suspect, Kind::Isolated].map(|kind| self.ready.count(kind));
         let due: usize = due.into_iter().sum();
         debug_assert!(due <= self.waiting(), "only waiting jobs are due");
         debug_assert!(

@@ -227,6 +227,10 @@ pub struct Worked {
     /// The delivery number of each job in `taken` that belongs to a replay, with that replay's id.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replays: Vec<(u64, u64)>,
+    /// In a fair queue, how many keys take turns with long runs of consecutive records, as after bulk
+    /// imports. Reading ahead must divide its cache among them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bulk_keys: Option<u32>,
 }
 
 /// The state of a group's work queue in one topic.

@@ -99,7 +99,14 @@ pub(super) async fn read(taking: &Taking, worked: &Worked) -> ReadJobs {
         while response_bytes < bytes_max
             && let Some(first) = unread.front().copied()
             && let Some(last) = last_nearby(&unread)
-            && let Some(page) = page(taking, &origin, first, last, bytes_max - response_bytes).await
+            && let Some(page) = page(
+                taking,
+                &origin,
+                worked,
+                (first, last),
+                bytes_max - response_bytes,
+            )
+            .await
         {
             // Retries and the jobs of a fair queue can be far apart, each in a page of its own.
             let keeps_page = page_bytes < bytes_max;
@@ -198,8 +205,8 @@ fn by_partition(taken: &[(Receipt, u32)]) -> BTreeMap<u32, VecDeque<Reserved>> {
 async fn page(
     taking: &Taking,
     origin: &Origin<'_>,
-    job: Reserved,
-    last: Offset,
+    worked: &Worked,
+    (job, last): (Reserved, Offset),
     bytes_max: usize,
 ) -> Option<Arc<Indexed>> {
     let first = job.receipt;
@@ -216,6 +223,13 @@ async fn page(
         return Some(page);
     }
 
+    let bulk_keys = worked.bulk_keys.filter(|keys| *keys > topic.partitions());
+    // The next job of a fair queue belongs to another key, which needs a page of its own.
+    let last = if bulk_keys.is_some() {
+        first.offset
+    } else {
+        last
+    };
     let span = u32::try_from(last - first.offset)
         .unwrap_or(u32::MAX)
         .saturating_add(1);
@@ -233,7 +247,10 @@ async fn page(
     // records are useful to other workers.
     if page.reach.end > last.saturating_add(1) {
         let (pages, partitions) = (&taking.service.pages, topic.partitions());
-        pages.keep_share(place, &page, last + 1, partitions);
+        match bulk_keys {
+            Some(keys) => pages.keep_share_of_key(place, &page, last + 1, keys),
+            None => pages.keep_share(place, &page, last + 1, partitions),
+        }
     }
     Some(page)
 }

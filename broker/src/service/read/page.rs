@@ -22,6 +22,8 @@ const CACHE_BYTES_MAX: usize = 32 << 20;
 const UNSHARED_BYTES: usize = CACHE_BYTES_MAX / 4;
 /// Minimum size of a partition's share of the cache, in bytes.
 const SHARE_BYTES_MIN: usize = 256 << 10;
+/// Minimum size of the share of one key of a fair queue, in bytes.
+const KEY_SHARE_BYTES_MIN: usize = 8 << 10;
 /// Memory overhead of a cache entry in addition to its records, in bytes.
 const CACHE_ENTRY_BYTES: usize = 512;
 /// The minimum size of a batch that is worth caching, in bytes. Smaller batches are read from the
@@ -411,8 +413,28 @@ impl Pages {
         let used = self.0.lock().expect("no holder of this lock panics").bytes;
         let share = (CACHE_BYTES_MAX - UNSHARED_BYTES) / partitions.max(1) as usize;
         let unshared = UNSHARED_BYTES.saturating_sub(used);
-        let bytes_max = share.max(unshared).max(SHARE_BYTES_MIN);
+        self.keep_up_to(place, page, next, share.max(unshared).max(SHARE_BYTES_MIN));
+    }
 
+    /// Like [`Self::keep_share`], for a fair queue in which `keys` keys read in different places.
+    pub(crate) fn keep_share_of_key(
+        &self,
+        place: TopicPartition,
+        page: &Arc<Indexed>,
+        next: Offset,
+        keys: u32,
+    ) {
+        let share = (CACHE_BYTES_MAX - UNSHARED_BYTES) / keys.max(1) as usize;
+        self.keep_up_to(place, page, next, share.max(KEY_SHARE_BYTES_MIN));
+    }
+
+    fn keep_up_to(
+        &self,
+        place: TopicPartition,
+        page: &Arc<Indexed>,
+        next: Offset,
+        bytes_max: usize,
+    ) {
         if page.bytes() <= bytes_max {
             self.keep(place, page);
         } else if let Some(part) = page.part(next, bytes_max) {

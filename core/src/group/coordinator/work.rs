@@ -171,6 +171,7 @@ impl Work {
     /// rejected because they are no longer valid.
     fn apply_verdicts(&mut self, now: Mono, id: &QueueId, verdicts: &Verdicts) -> Vec<Receipt> {
         let topic = self.topics.entry(id.clone()).or_default();
+        topic.note_use(now);
 
         let mut refused = Vec::new();
         for (receipt, handling) in by_receipt(verdicts) {
@@ -191,15 +192,27 @@ impl Work {
     /// Runs the timers and serves the waiting workers of all topics.
     pub(super) fn tick(&mut self, now: Mono, next: &mut Round, actions: &mut Vec<Action>) {
         self.ready.retain(|id| self.topics.contains_key(id));
-        let ids: Vec<QueueId> = self.topics.keys().cloned().collect();
-        for id in &ids {
+        let awake = self.topics.iter().filter(|(_, it)| !it.is_asleep(now));
+        let awake: Vec<QueueId> = awake.map(|(id, _)| id.clone()).collect();
+        for id in &awake {
             self.serve_topic(now, id, next, actions);
+
+            // One topic at a time, because all may have been woken together.
+            let is_memory_full = self.is_out_of_memory(&id.group);
+            if let Some(topic) = self.topics.get_mut(id) {
+                topic.count_bulk_keys();
+                topic.sleep_if_idle(now, is_memory_full, &mut self.scans);
+            }
         }
         self.tick_selections(now, next, actions);
 
         // A worker that waits on an empty topic creates in-memory state that is never written to
         // the log. Drop such state once no worker is waiting.
-        self.topics.retain(|_, topic| !topic.is_forgotten());
+        for id in &awake {
+            if self.topics.get(id).is_some_and(Topic::is_forgotten) {
+                self.topics.remove(id);
+            }
+        }
         self.check_memory();
     }
 
@@ -246,7 +259,7 @@ impl Work {
 
         // Update which jobs are ready before delivering any. The timers come first, because a
         // cancelled job that times out unblocks its key.
-        for (partition, queue) in &mut topic.queues {
+        for (partition, queue) in topic.queues.iter_mut() {
             queue.may_grow = may_grow;
             queue.max_in_flight = topic.settings.max_in_flight;
             if !is_read_only && queue.pass_time(now, &topic.settings) {
@@ -356,24 +369,22 @@ impl Work {
     pub(super) fn log_changes(&mut self, now: Mono, positions: &mut Positions, next: &mut Round) {
         let logs_extended_state = self.logs_extended_state();
         for (id, partition) in std::mem::take(&mut self.changed) {
-            let topic = self.topics.get_mut(&id);
-            let Some(queue) = topic.and_then(|topic| topic.queues.get_mut(&partition)) else {
+            let Some(topic) = self.topics.get_mut(&id) else {
                 continue;
             };
-            let before = next.records.len();
-            queue.write_changes(now, |changes| {
-                next.records
-                    .push(queue_record(&id, partition, changes, logs_extended_state));
-            });
-            if next.records.len() == before || queue.letter_topic().is_some() {
-                continue;
-            }
+            topic.queues.update(partition, |queue| {
+                let before = next.records.len();
+                queue.write_changes(now, |changes| {
+                    next.records
+                        .push(queue_record(&id, partition, changes, logs_extended_state));
+                });
 
-            // The committed offset needs no record of its own, because the queue's record holds it.
-            positions.replay(
-                id.position(partition),
-                Some(Finished::at(queue.committed())),
-            );
+                // The committed offset needs no record of its own, because the queue's record holds it.
+                if next.records.len() > before && queue.letter_topic().is_none() {
+                    let committed = Finished::at(queue.committed());
+                    positions.replay(id.position(partition), Some(committed));
+                }
+            });
         }
     }
 
@@ -463,7 +474,7 @@ impl Work {
         let has_offsets = positions
             .of_group(&id.group)
             .any(|(topic, ..)| topic == id.topic);
-        if has_offsets || queues.values().any(Queue::is_logged) {
+        if has_offsets || queues.all().any(|(_, queue)| queue.is_logged()) {
             return;
         }
 
@@ -471,7 +482,8 @@ impl Work {
             let offset = i64::try_from(*end).unwrap_or(i64::MAX) - 1;
             next.records
                 .push(positions.set(id.position(partition), Finished::at(offset)));
-            queues.insert(partition, Queue::behind(Some(offset)));
+            queues.take(partition);
+            queues.put(partition, Queue::behind(Some(offset)));
         }
     }
 
@@ -508,7 +520,7 @@ impl Work {
     /// Deletes the queue of one partition.
     pub(super) fn delete_queue(&mut self, id: &QueueId, partition: u32, next: &mut Round) {
         if let Some(topic) = self.topics.get_mut(id)
-            && topic.queues.remove(&partition).is_some()
+            && topic.queues.take(partition).is_some()
         {
             next.records
                 .push(records::of_queue(&id.group, id.topic, partition, None));
@@ -522,10 +534,9 @@ impl Work {
         next: &mut Round,
     ) {
         for (id, topic) in &mut self.topics {
-            let deleted = topic
-                .queues
-                .extract_if(.., |partition, _| is_deleted(id, *partition));
-            for (partition, _) in deleted {
+            let partitions = topic.queues.partitions().into_iter();
+            for partition in partitions.filter(|it| is_deleted(id, *it)) {
+                topic.queues.take(partition);
                 next.records
                     .push(records::of_queue(&id.group, id.topic, partition, None));
             }
@@ -619,11 +630,11 @@ impl Work {
                     Some(&topic.settings),
                 ));
             }
-            for (partition, queue) in topic.queues.iter().filter(|(_, queue)| queue.is_logged()) {
+            for (partition, queue) in topic.queues.all().filter(|(_, queue)| queue.is_logged()) {
                 queue.write_snapshot(now, |part| {
                     all.push(queue_record(
                         id,
-                        *partition,
+                        partition,
                         part,
                         self.logs_extended_state(),
                     ));
@@ -642,6 +653,7 @@ impl Work {
         let topic = self.topics.entry(id).or_default();
         topic.configured = settings.is_some();
         topic.settings = settings.unwrap_or_default();
+        topic.queues.end_sleep();
     }
 
     /// Replays a logged change to a partition's queue, and returns the queue's committed offset. If
@@ -655,30 +667,28 @@ impl Work {
         age_ms: u64,
     ) -> Option<i64> {
         let topic = self.topics.entry(id).or_default();
-        let Some(changes) = changes else {
-            topic.queues.remove(&partition);
-            return None;
-        };
-
-        let queue = topic.queues.entry(partition).or_default();
+        let mut queue = topic.queues.take(partition).unwrap_or_default();
         let before = queue.last_delivery();
-        queue.replay(changes, age_ms);
+        queue.replay(changes?, age_ms);
         if queue.last_delivery() > before {
             topic.pacer.replay_delivery(age_ms);
         }
         self.deliveries = self.deliveries.max(queue.last_delivery());
-        queue.letter_topic().is_none().then(|| queue.committed())
+
+        let committed = queue.letter_topic().is_none().then(|| queue.committed());
+        topic.queues.put(partition, queue);
+        committed
     }
 
     /// Starts the timers of all queues. Called after a new coordinator has replayed its log.
     pub(super) fn begin(&mut self, now: Mono) {
         // The replay of a deletion leaves an empty entry, which would make its group exist.
         self.topics
-            .retain(|_, topic| topic.configured || !topic.queues.is_empty());
+            .retain(|_, topic| topic.configured || topic.queues.has_any());
 
         for topic in self.topics.values_mut() {
             topic.pacer.begin(now, topic.settings.rate);
-            for queue in topic.queues.values_mut() {
+            for queue in topic.queues.with_jobs() {
                 queue.begin(now, topic.settings.ack_wait_ms);
             }
         }

@@ -118,6 +118,12 @@ impl Backlog {
         })
     }
 
+    /// Returns how many consecutive records a key has from `offset` on, which starts a run.
+    pub(super) fn run_length(&self, key: Key, offset: Offset) -> u64 {
+        let run = self.runs.get(&(key, offset));
+        run.map_or(0, |run| run.end - offset)
+    }
+
     pub(super) fn last(&self, key: Key) -> Option<Offset> {
         let (_, run) = self.run_before(key, Offset::MAX)?;
         Some(run.end - 1)

@@ -8,6 +8,11 @@ use crate::Mono;
 use crate::group::work::Receive;
 use crate::ids::Offset;
 
+/// A key with this many consecutive records gains from reading ahead.
+const BULK_RECORDS_MIN: u64 = 32;
+/// Counting such keys stops here, because their shares of a cache would be too small anyway.
+const BULK_KEYS_MAX: usize = 4_096;
+
 /// A job that is being delivered to a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::group) struct Handed {
@@ -42,7 +47,24 @@ impl Queue {
 
     /// Returns whether a job is ready that not every worker may get.
     pub(in crate::group) fn has_suspects(&self) -> bool {
-        self.ready.has(Kind::Alone) || self.ready.has(Kind::Isolated)
+        self.ready.has(Kind::Suspect) || self.ready.has(Kind::Isolated)
+    }
+
+    /// Counts the ready keys whose next records follow each other in the log.
+    pub(in crate::group) fn bulk_keys(&self) -> usize {
+        let following = self.ready.all(Kind::New).map(|(offset, _)| *offset);
+        let pairs = self
+            .ready
+            .all(Kind::New)
+            .zip(following.skip(1).chain([Offset::MAX]));
+        // The distance to the next key is much cheaper to check.
+        let distant = pairs.filter(|((offset, _), next)| next - *offset >= BULK_RECORDS_MIN);
+        let distant = distant.take(BULK_KEYS_MAX);
+        distant
+            .filter(|((offset, key), _)| {
+                self.backlog.run_length(**key, **offset) >= BULK_RECORDS_MIN
+            })
+            .count()
     }
 
     /// Returns the place of this partition's next key among the keys of all partitions: its jobs in
@@ -53,27 +75,40 @@ impl Queue {
         jobs.map(|job| (job.load, job.since)).min()
     }
 
-    /// Takes a job that timed out at a worker and must therefore be delivered alone. If ordinary
-    /// jobs are also available, only every second call returns a job, so that the ordinary jobs are
-    /// not starved. `deliveries` is the last delivery number that the coordinator has assigned.
-    pub(in crate::group) fn take_alone(
+    /// Takes jobs that timed out at a worker, and so get a response of their own: an isolated one, or
+    /// up to `jobs_max` others. If ordinary jobs are also available, only every second call returns
+    /// any, so that the ordinary jobs are not starved. `deliveries` is the last delivery number that
+    /// the coordinator has assigned.
+    pub(in crate::group) fn take_suspects(
         &mut self,
+        jobs_max: usize,
         terms: &Terms,
         deliveries: &mut u64,
-    ) -> Option<Handed> {
-        if terms.receive.is_some() {
-            return None;
-        }
-        let lone = self.first_of(&[Kind::Alone, Kind::Isolated], terms)?;
+    ) -> Vec<Handed> {
+        let first = self.first_of(&[Kind::Suspect, Kind::Isolated], terms);
+        let Some(first) = first.filter(|_| terms.receive.is_none()) else {
+            return Vec::new();
+        };
 
-        self.lone_next = !self.lone_next;
-        let chosen = choose(Some(lone), self.next_ordinary(terms), self.lone_next)?;
-        (chosen.offset == lone.offset)
-            .then(|| self.hand_out(lone.offset, lone.key, terms, deliveries))
+        self.suspects_next = !self.suspects_next;
+        let chosen = choose(Some(first), self.next_ordinary(terms), self.suspects_next);
+        if chosen.is_none_or(|it| it.offset != first.offset) {
+            return Vec::new();
+        }
+
+        let is_isolated = self.ready.contains(Kind::Isolated, first.offset);
+        let mut taken = vec![self.hand_out(first.offset, first.key, terms, deliveries)];
+        while !is_isolated
+            && taken.len() < jobs_max
+            && let Some(job) = self.next(Kind::Suspect, terms)
+        {
+            taken.push(self.hand_out(job.offset, job.key, terms, deliveries));
+        }
+        taken
     }
 
     /// Takes up to `jobs_max` jobs, alternating between retries and new jobs. Skips the jobs that
-    /// must be delivered without other jobs.
+    /// have timed out.
     pub(in crate::group) fn take(
         &mut self,
         jobs_max: usize,
@@ -92,7 +127,7 @@ impl Queue {
 
     fn next_ordinary(&self, terms: &Terms) -> Option<Candidate> {
         let failed = match terms.receive {
-            Some(_) => self.first_of(&[Kind::Again, Kind::Alone, Kind::Isolated], terms),
+            Some(_) => self.first_of(&[Kind::Again, Kind::Suspect, Kind::Isolated], terms),
             None => self.next(Kind::Again, terms),
         };
         choose(failed, self.next(Kind::New, terms), self.retries_next)
@@ -119,9 +154,9 @@ impl Queue {
             Kind::New => [in_turn.next()?, self.ready.oldest(kind)?]
                 .into_iter()
                 .find(|job| self.is_within_horizon(job, terms)),
-            Kind::Alone if terms.holding == Holding::Isolated => None,
+            Kind::Suspect if terms.holding == Holding::Isolated => None,
             Kind::Isolated if terms.holding != Holding::Nothing => None,
-            Kind::Again | Kind::Alone | Kind::Isolated => {
+            Kind::Again | Kind::Suspect | Kind::Isolated => {
                 in_turn.find(|job| self.out.is_empty() || !may_have_any_key(&job.offset))
             }
         }
@@ -187,7 +222,9 @@ impl Queue {
 
         self.set(offset, State::Out, terms.now + terms.ack_wait_ms);
         match kind.zip(terms.worker) {
-            Some((Kind::Alone, worker)) => self.suspects.insert(offset, worker, Holding::Suspects),
+            Some((Kind::Suspect, worker)) => {
+                self.suspects.insert(offset, worker, Holding::Suspects)
+            }
             Some((Kind::Isolated, worker)) => {
                 self.suspects.insert(offset, worker, Holding::Isolated)
             }

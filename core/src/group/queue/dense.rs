@@ -154,6 +154,10 @@ impl<K: Ord, V> DenseMap<K, V> {
         entries.map(|(key, value)| (&*key, value))
     }
 
+    pub(super) fn into_entries(self) -> impl Iterator<Item = (K, V)> {
+        self.chunks.into_iter().flatten()
+    }
+
     pub(super) fn first(&self) -> Option<(&K, &V)> {
         self.iter().next()
     }

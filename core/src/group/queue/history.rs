@@ -14,7 +14,7 @@ use crate::ids::Offset;
 use crate::limits::WORK_PASSED_OVER_RANGES_MAX;
 
 /// Every scanned record from `start` on is or was a job, unless it is in `passed_over`.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct History {
     pub(super) start: Offset,
     /// The end of the partition when the queue first scanned it, or 0 if that is unknown.

@@ -53,14 +53,14 @@ pub(super) enum Kind {
     New,
     /// Its retry delay is over.
     Again,
-    /// It has timed out, so it may have crashed its worker, and gets a response of its own.
-    Alone,
-    /// Like `Alone`, but its worker holds no other job of either kind.
+    /// It has timed out, so it may have crashed its worker. It shares a response only with its kind.
+    Suspect,
+    /// It has timed out again. It gets a response of its own, and its worker holds no other suspect.
     Isolated,
 }
 
 impl Kind {
-    pub(super) const ALL: [Self; 4] = [Self::New, Self::Again, Self::Alone, Self::Isolated];
+    pub(super) const ALL: [Self; 4] = [Self::New, Self::Again, Self::Suspect, Self::Isolated];
 }
 
 /// The next job of a key.
@@ -152,7 +152,7 @@ impl Ready {
     pub(super) fn reset(&mut self, rules: KeyRules) {
         let old = std::mem::take(self);
         self.rules = rules;
-        for kind in [Kind::Again, Kind::Alone, Kind::Isolated] {
+        for kind in [Kind::Again, Kind::Suspect, Kind::Isolated] {
             for (offset, _) in old.line(kind).jobs.iter() {
                 self.insert(kind, *offset, Key::NONE);
             }
@@ -233,6 +233,11 @@ impl Ready {
         for line in &mut self.lines {
             line.update(key, load, self.rules.fair, self.last_delivery);
         }
+    }
+
+    /// Returns the jobs of a kind by offset, with their keys.
+    pub(super) fn all(&self, kind: Kind) -> impl Iterator<Item = (&Offset, &Key)> {
+        self.line(kind).jobs.iter()
     }
 
     /// Returns the job with the lowest offset, whatever its turn.

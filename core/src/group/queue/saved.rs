@@ -61,7 +61,7 @@ impl Queue {
             return Vec::new();
         }
         let finished = Marks::of(finished.iter().copied().chain([(0, self.floor)]));
-        self.running_replays(|from, end| finished.skip(from) < end)
+        self.running_replays(|from| finished.skip(from))
     }
 
     /// Returns the ranges of offsets from `floor` on that must not be delivered after a restore.

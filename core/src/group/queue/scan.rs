@@ -275,14 +275,28 @@ impl Queue {
     /// Returns the first unfinished offset, if a probe should check that it has a record. A job can
     /// be cancelled before any scan, and the aborted records before it would then remain as lag.
     pub(in crate::group) fn next_gap_probe(&mut self, now: Mono) -> Option<Offset> {
-        let floor = self.floor;
-        let is_known =
-            floor < self.seen || self.open.contains_key(&floor) || self.probed_floor == Some(floor);
-        if is_known || self.done.is_empty() || now < self.probe.0 {
+        if !self.may_begin_with_gap() || now < self.probe.0 {
             return None;
         }
         self.probe.0 = now + PROBE_MS;
-        Some(floor)
+        Some(self.floor)
+    }
+
+    fn may_begin_with_gap(&self) -> bool {
+        let floor = self.floor;
+        let is_known =
+            floor < self.seen || self.open.contains_key(&floor) || self.probed_floor == Some(floor);
+        !is_known && !self.done.is_empty()
+    }
+
+    /// Returns whether only a request, or the deadline of a waiting job, can change the queue.
+    pub(in crate::group) fn is_idle(&self) -> bool {
+        !self.is_out() && self.dying_count == 0 && !self.is_peeking && !self.may_begin_with_gap()
+    }
+
+    /// Returns whether a few peeks would find everything again that the scan has found.
+    pub(in crate::group) fn is_cheap_to_scan(&self) -> bool {
+        self.open.is_empty() && self.backlog.len() <= WORK_OPEN_MAX
     }
 
     /// Finishes the offsets from `from` to the first record. Unlike a scan, this applies no filter,

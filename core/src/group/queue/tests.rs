@@ -106,7 +106,7 @@ impl Model {
             horizon_ms: Some(u64::MAX),
             ..Terms::default()
         };
-        let lone = self.queue.take_alone(&terms, &mut 0);
+        let lone = self.queue.take_suspects(1, &terms, &mut 0).pop();
         let taken = lone.or_else(|| self.queue.take(1, &terms, &mut 0).pop());
 
         let deliverable = (0..RECORDS).filter(|offset| self.is_deliverable(*offset));

@@ -78,7 +78,7 @@ fn kind_of_retry(settings: &Settings, open: &Open) -> Kind {
     } else if needs_isolation(settings, open.attempt) {
         Kind::Isolated
     } else {
-        Kind::Alone
+        Kind::Suspect
     }
 }
 

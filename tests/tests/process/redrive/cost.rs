@@ -52,6 +52,36 @@ async fn await_work(queue: &Queue, what: &str, holds: impl Fn(&Value) -> bool) {
     .await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fair_queue_does_not_read_a_bulk_import_for_each_job() {
+    const TENANTS: usize = 48;
+    let cluster = Arc::new(Cluster::ready(Settings::default()).await);
+    let queue = Queue::create(&cluster, "rf=1&owner_id=1").await;
+    let settings = json!({"topic": queue.topic.name, "fair": true});
+    let operation = format!("PATCH /groups/{}", queue.group);
+    queue
+        .send(1, &operation, settings)
+        .await
+        .unwrap()
+        .expect(200);
+    for tenant in 0..TENANTS {
+        let job = json!({"key": tenant.to_string(), "value": "x".repeat(1_000)});
+        publish(&queue.topic, &vec![job; BATCH_JOBS]).await;
+    }
+
+    // The first rounds wait for the scan, and fill the cache.
+    let work = async |rounds: usize| {
+        for _ in 0..rounds {
+            queue.report("done", &queue.take(TENANTS).await).await;
+        }
+    };
+    work(10).await;
+    let before = read_bytes(&cluster).await;
+    work(20).await;
+    let per_job = (read_bytes(&cluster).await - before) / (20 * TENANTS);
+    assert!(per_job < 100_000, "{per_job} bytes were read for each job");
+}
+
 /// Publishes batches of 3 MB, fails their jobs `at_once` at a time, and redrives them.
 async fn fail_and_redrive(batches: usize, at_once: usize) {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);

@@ -63,14 +63,20 @@ impl Work {
 
     /// Returns whether an id names a redriven partition, but lies beyond its last job.
     fn is_past_redriven_jobs(&self, id: &QueueId, job: JobId) -> bool {
-        let end = self.queue(id, job.partition).and_then(Queue::redriven_end);
+        let end = self
+            .queue(id, job.partition)
+            .and_then(|it| it.redriven_end());
         letter_partition(job.partition).is_some() && end.is_none_or(|end| job.offset >= end)
     }
 
     /// Returns the dead letters that a queue on a dead-letter topic has processed, by partition.
     /// Ranges beyond the limit are left out, so a redrive returns their dead letters.
     pub(in crate::group::coordinator) fn processed(&self, id: &QueueId) -> Vec<(u32, Marks)> {
-        let queues = self.topics.get(id).into_iter().flat_map(|it| &it.queues);
+        let queues = self
+            .topics
+            .get(id)
+            .into_iter()
+            .flat_map(|it| it.queues.all());
 
         let mut all = Vec::new();
         let mut left = REDRIVE_EXCLUDED_RANGES_MAX;
@@ -79,7 +85,7 @@ impl Work {
             let spans = processed.spans();
             let kept = &spans[..spans.len().min(left)];
             left -= kept.len();
-            all.push((*partition, Marks::default().with(kept)));
+            all.push((partition, Marks::default().with(kept)));
         }
         all
     }
@@ -101,7 +107,7 @@ impl Work {
         let selected: Option<BTreeSet<JobId>> = selected.map(BTreeSet::from_iter);
 
         let mut count = 0;
-        for (partition, queue) in &mut topic.queues {
+        for (partition, queue) in topic.queues.iter_mut() {
             let offsets = match &selected {
                 Some(jobs) => {
                     let range = JobId::new(*partition, 0)..=JobId::new(*partition, u64::MAX);
@@ -152,7 +158,7 @@ impl Work {
 
         let may_grow = self.may_grow(&id.group);
         let keeps_cancelled = self.keeps_cancelled();
-        let queues = &mut self.topics.entry(id.clone()).or_default().queues;
+        let queues = &mut *self.topics.entry(id.clone()).or_default().queues;
         if !may_grow && !has_room(queues, &selected) {
             return Ok(None);
         }
@@ -189,7 +195,7 @@ impl Work {
         self.add_queues(id, partitions, positions);
 
         let keeps_cancelled = self.keeps_cancelled();
-        let queues = &mut self.topics.entry(id.clone()).or_default().queues;
+        let queues = &mut *self.topics.entry(id.clone()).or_default().queues;
         for (partition, queue) in queues {
             let own_end = ends.get(*partition as usize).copied();
             if let Some(end) = queue.redriven_end().or(own_end)

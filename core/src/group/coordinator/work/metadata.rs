@@ -152,9 +152,9 @@ impl Work {
     /// Logs the state that the queues gained before the feature level allowed logging it.
     fn log_extended_state(&mut self) {
         for (id, topic) in &mut self.topics {
-            for (partition, queue) in &mut topic.queues {
-                queue.log_extended_state();
-                self.changed.insert((id.clone(), *partition));
+            for partition in topic.queues.partitions() {
+                topic.queues.update(partition, Queue::log_extended_state);
+                self.changed.insert((id.clone(), partition));
             }
         }
     }

@@ -40,13 +40,12 @@ impl Work {
             .filter(|(id, _)| id.topic == topic_id)
         {
             for &(partition, start) in log_starts {
-                let Some(queue) = topic.queues.get_mut(&partition) else {
-                    continue;
-                };
-                if queue.begins_before(start) {
-                    queue.lose_before(start);
-                    self.changed.insert((id.clone(), partition));
-                }
+                topic.queues.update(partition, |queue| {
+                    if queue.begins_before(start) {
+                        queue.lose_before(start);
+                        self.changed.insert((id.clone(), partition));
+                    }
+                });
             }
         }
     }

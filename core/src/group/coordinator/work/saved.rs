@@ -4,7 +4,7 @@ use super::{QueueId, Work};
 use crate::Mono;
 use crate::backup::Progress;
 use crate::group::coordinator::round::Round;
-use crate::group::queue::Queue;
+use crate::group::queue::{Queue, QueueRef};
 use crate::group::records;
 use crate::group::work::{Settings, SettingsChange};
 
@@ -49,12 +49,11 @@ impl Work {
     ) {
         let may_grow = self.may_grow(&id.group);
         let topic = self.topics.entry(id.clone()).or_default();
-        let queue = topic
-            .queues
-            .entry(saved.partition)
-            .or_insert_with(|| Queue::behind(committed));
+        let queue = topic.queues.take(saved.partition);
+        let mut queue = queue.unwrap_or_else(|| Queue::behind(committed));
         queue.may_grow = may_grow;
         queue.import(now, saved);
+        topic.queues.put(saved.partition, queue);
         self.changed.insert((id.clone(), saved.partition));
     }
 
@@ -78,7 +77,7 @@ impl Work {
         }
     }
 
-    pub(super) fn queue(&self, id: &QueueId, partition: u32) -> Option<&Queue> {
-        self.topics.get(id)?.queues.get(&partition)
+    pub(super) fn queue(&self, id: &QueueId, partition: u32) -> Option<QueueRef<'_>> {
+        self.topics.get(id)?.queues.find(partition)
     }
 }

@@ -3,13 +3,14 @@
 
 mod blocked;
 mod ends;
+mod idle;
 mod redriven;
 
 use super::QueueId;
 use super::pacer::Pacer;
 use crate::Mono;
 use crate::control::Ticket;
-use crate::group::queue::{Handed, Holding, KeyOrder, KeyRules, Queue, Terms, take_run};
+use crate::group::queue::{Handed, Holding, KeyOrder, KeyRules, Queue, Queues, Terms, take_run};
 use crate::group::redrive::letter_partition;
 use crate::group::work::dead_letters::DeadLetterMode;
 use crate::group::work::{DeadLetter, Peek, Purpose, Receipt, Settings, Take, Worked};
@@ -41,7 +42,7 @@ pub(super) struct Topic {
     /// Whether the log has a settings record for this topic. The settings may still equal the
     /// defaults.
     pub(super) configured: bool,
-    pub(super) queues: BTreeMap<u32, Queue>,
+    pub(super) queues: Queues,
     pub(super) takers: VecDeque<Taker>,
     /// How many selections have admitted this topic. Their workers wait, or have just been served.
     pub(super) selections: usize,
@@ -55,6 +56,10 @@ pub(super) struct Topic {
     /// The number of the current scan. In a scan, the coordinator reads the topic's partitions to
     /// find jobs. 0 means that a new scan must start.
     pub(super) scan: u64,
+    /// See [`Worked::bulk_keys`]. It is counted at each tick.
+    bulk_keys: u32,
+    /// Until then, the queue stays awake for its next worker.
+    used_until: Mono,
 }
 
 /// A worker that is waiting for jobs.
@@ -88,6 +93,7 @@ impl Topic {
         // Adding a partition changes which partition some keys map to. In that case, restart the
         // scan for jobs in all partitions, so that a key's older records are found before its newer
         // ones are delivered.
+        self.queues.wake();
         let rules = KeyRules::of(&self.settings);
         if self.scan == 0 || !self.queues.values().all(|queue| queue.follows(rules)) {
             *scans += 1;
@@ -189,7 +195,7 @@ impl Topic {
         let terms = self.terms(now, take);
 
         let mut taken = Vec::new();
-        for (partition, queue) in &mut self.queues {
+        for (partition, queue) in self.queues.iter_mut() {
             let jobs = queue.repeat(id, &terms).into_iter();
             taken.extend(jobs.map(|job| with_receipt(*partition, job)));
         }
@@ -204,6 +210,7 @@ impl Topic {
         conditions: ScanConditions,
         deliveries: &mut u64,
     ) -> Worked {
+        self.queues.wake();
         self.pacer.pass_time(now, self.settings.rate);
         let take = wanted.take;
         let terms = Terms {
@@ -259,8 +266,15 @@ impl Topic {
             letter_topic: self.letter_topic(),
             first_received_ms,
             replays,
+            bulk_keys: Some(self.bulk_keys).filter(|count| *count > 1),
             ..Worked::default()
         }
+    }
+
+    pub(super) fn count_bulk_keys(&mut self) {
+        let queues = self.queues.values().filter(|_| self.settings.fair);
+        self.bulk_keys =
+            u32::try_from(queues.map(Queue::bulk_keys).sum::<usize>()).unwrap_or(u32::MAX);
     }
 
     /// Returns whether a job is ready that not every worker may get.
@@ -275,8 +289,7 @@ impl Topic {
 
     /// Returns the topic's use of the coordinator's memory, in entries.
     pub(super) fn weight(&self) -> usize {
-        let queues: usize = self.queues.values().map(Queue::bytes).sum();
-        (queues + self.order.bytes()).div_ceil(WORK_ENTRY_BYTES)
+        (size_of::<Self>() + self.queues.bytes() + self.order.bytes()).div_ceil(WORK_ENTRY_BYTES)
     }
 
     /// Returns whether a job is ready and the settings allow its delivery. The order of keys or the
@@ -344,12 +357,14 @@ impl Topic {
                 continue;
             };
 
-            // A job that timed out may have crashed its worker. Deliver such a job on its own, so
-            // that another crash cannot use up the attempts of other jobs.
-            if taken.is_empty()
-                && let Some(job) = queue.take_alone(terms, deliveries)
-            {
-                return vec![with_receipt(partition, job)];
+            // A job that timed out may have crashed its worker. Keep such jobs apart, so that another
+            // crash cannot use up the attempts of the others.
+            if taken.is_empty() {
+                let suspects = queue.take_suspects(jobs_max, terms, deliveries);
+                if !suspects.is_empty() {
+                    let jobs = suspects.into_iter();
+                    return jobs.map(|job| with_receipt(partition, job)).collect();
+                }
             }
 
             let takes_turns = fair || takes_runs;
@@ -410,7 +425,7 @@ impl Topic {
     /// is not returned again unless its write has to be retried.
     pub(super) fn take_dead_letters(&mut self, id: &QueueId) -> Vec<DeadLetter> {
         let mut dead_letters = Vec::new();
-        for (partition, queue) in &mut self.queues {
+        for (partition, queue) in self.queues.iter_mut() {
             let letters = queue.letter_topic().zip(letter_partition(*partition));
             let redriven_from =
                 letters.map(|(topic, partition)| TopicPartition { topic, partition });
@@ -468,6 +483,7 @@ impl Topic {
                 letter_topic: None,
                 first_received_ms: vec![],
                 replays: vec![],
+                bulk_keys: None,
             };
             timed_out.push((taker.ticket, worked));
             false
@@ -487,7 +503,7 @@ impl Topic {
         let has_rivals = is_in_use && (self.has_ready() || self.queues.values().any(is_retrying));
 
         let mut peeks = Vec::new();
-        for (partition, queue) in &mut self.queues {
+        for (partition, queue) in self.queues.iter_mut() {
             queue.has_redelivered = false;
             let is_needed = has_takers
                 || (is_in_use && self.settings.fair)
@@ -583,10 +599,11 @@ impl Topic {
     pub(super) fn is_forgotten(&self) -> bool {
         !self.has_takers()
             && !self.configured
-            && self
+            && !self
                 .queues
                 .values()
-                .all(|queue| !queue.is_logged() && !queue.is_peeking)
+                .any(|it| it.is_logged() || it.is_peeking)
+            && !self.queues.all().any(|(_, queue)| queue.is_logged())
     }
 
     pub(super) fn is_in_use(&self) -> bool {

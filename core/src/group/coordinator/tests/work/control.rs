@@ -3,6 +3,7 @@
 mod cancel;
 mod crashes;
 mod fairness;
+mod idle;
 mod large;
 mod sqs;
 mod timing;

@@ -100,7 +100,7 @@ impl Topic {
 
     /// Returns whether a job is waiting for the rate limit. An empty queue is never rate-limited,
     /// so that workers that stop at its end need not wait for the rest of the period.
-    fn is_rate_limited(&self) -> bool {
+    pub(super) fn is_rate_limited(&self) -> bool {
         self.pacer.allowance(self.settings.rate) == Some(0) && self.has_ready()
     }
 

@@ -80,7 +80,7 @@ impl Topic {
         }
 
         let mut is_known = true;
-        for (partition, queue) in &self.queues {
+        for (partition, queue) in self.queues.iter_mut() {
             // A partition that cannot be read, or whose scan has stopped at a limit, yields no
             // jobs.
             if queue.is_unreachable() || !(queue.is_peeking || queue.is_new()) {

@@ -21,8 +21,9 @@ impl Topic {
     /// Returns the job counts of the topic's `partitions` partitions. A redriven job counts in the
     /// partition in which it most likely failed, so that every sum over them includes it.
     pub(in crate::group::coordinator::work) fn counts(&self, partitions: u32) -> Vec<OpenRecords> {
-        let mut all: BTreeMap<u32, OpenRecords> = BTreeMap::new();
-        for (partition, queue) in &self.queues {
+        let resting = self.queues.resting_counts();
+        let mut all = BTreeMap::from_iter(resting.map(|it| (it.partition, it)));
+        for (partition, queue) in self.queues.iter() {
             let Some(letters) = letter_partition(*partition) else {
                 all.insert(*partition, queue.counts(*partition));
                 continue;

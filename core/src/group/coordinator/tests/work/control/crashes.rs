@@ -46,7 +46,7 @@ fn only_the_job_that_crashes_a_concurrent_worker_is_dead_lettered() {
 fn isolation_begins_with_the_second_timeout_and_holds_up_no_other_worker() {
     let mut shop = shop(&[None; 2]);
     shop.set(r#"{"backoff_initial_ms": 0}"#);
-    for expected in [[2, 0], [1, 1], [1, 0]] {
+    for expected in [[2, 0], [2, 0], [1, 0]] {
         shop.rest();
         assert_eq!([1, 1].map(|it| shop.take_with(by(it)).len()), expected);
     }
@@ -84,4 +84,16 @@ fn an_isolated_job_and_one_that_timed_out_once_get_different_workers() {
         ..Verdicts::default()
     });
     assert_eq!([2, 1].map(|it| shop.take_with(by(it)).len()), [0, 1]);
+}
+
+#[test]
+fn the_jobs_of_a_lost_worker_return_together_but_without_others() {
+    let mut shop = shop(&[None; 12]);
+    shop.set(r#"{"backoff_initial_ms": 0}"#);
+    assert_eq!(shop.take_with(by(1)).len(), 7);
+    shop.rest();
+
+    let mut sizes = [2, 2].map(|it| shop.take_with(by(it)).len());
+    sizes.sort_unstable();
+    assert_eq!(sizes, [5, 7]);
 }

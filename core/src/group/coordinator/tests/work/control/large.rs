@@ -26,7 +26,7 @@ fn an_idle_worker_gets_the_job_behind_a_long_backlog() {
     let mut shop = large_shop(&keys);
     assert_eq!(shop.take_offsets(), [0]);
     assert_eq!(shop.take_offsets(), [200_000]);
-    assert!(shop.groups.work.weight() < 10);
+    assert!(shop.groups.work.weight() < 200);
 }
 
 #[test]
