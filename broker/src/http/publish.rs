@@ -9,10 +9,12 @@ mod delayed;
 
 pub(crate) mod json;
 mod kafka;
+mod keyed;
 mod keys;
 mod lines;
 mod options;
 mod pieces;
+mod prepare;
 pub(super) mod records;
 mod trace;
 mod values;
@@ -23,18 +25,18 @@ use crate::http::serve::headers::LEADER_EPOCH;
 use crate::http::serve::{App, Call, Segments};
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, partly, unavailable};
-use crate::service::publish;
-use crate::service::publish::validation::is_validated;
+use crate::service::publish::dedup::Search;
 use crate::service::publish::{Append, together};
 use crate::service::topics::Topic;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use body::{Body, expansion, producer, read};
+use body::{Body, Parsed, expansion, producer, read};
 use futures::future::join_all;
 use http::HeaderValue;
 use http::header::CONTENT_TYPE;
 use options::{PublishOptions, wanted};
 use pieces::push;
+use prepare::Request;
 use pubsub_core::dedup::{Claim, Layout};
 use pubsub_core::feature::Feature;
 use pubsub_core::ids::{LeaderEpoch, Offset};
@@ -60,6 +62,8 @@ const UNPLACED: Placed = Placed {
 };
 
 /// Publishes one record, several, or a batch.
+///
+/// In a `records` array, each record can have its own `idempotency_key`. Each result then says whether it is a `duplicate`.
 #[utoipa::path(
     post, path = "/topics/{topic}/publish", tag = "publish",
     params(
@@ -121,7 +125,7 @@ pub(crate) async fn publish(
     Segments(name): Segments<String>,
     call: Call,
 ) -> ServiceResult<Response> {
-    let mut wanted = wanted(&call)?;
+    let wanted = wanted(&call)?;
     let key = dedup::idempotency_key(&call)?;
     let producer = producer(&call.headers)?;
     let forwarded = call.cx.is_forwarded();
@@ -150,7 +154,18 @@ pub(crate) async fn publish(
     if let Some(length) = expanded {
         bytes.reserve_more(&app.memory, length)?;
     }
-    let body = read(&bytes.headers, &bytes.body, config)?;
+    let request = Request {
+        app: &app,
+        topic: &topic,
+        whole: &bytes,
+        wanted,
+        deadline,
+        producer,
+    };
+    let body = match read(&bytes.headers, &bytes.body, config)? {
+        Parsed::Whole(body) => body,
+        Parsed::Keyed(records) => return Box::pin(request.keyed(records, key.is_some())).await,
+    };
     if let Body::Batch { plain, .. } = &body {
         // The quota counts the uncompressed size of records, so also charge the bytes that
         // decompression added.
@@ -161,61 +176,32 @@ pub(crate) async fn publish(
             plain.bytes().len().saturating_sub(bytes.body.len()),
         );
     }
-    if let Some(most) = config.max_record_bytes {
-        body.check_sizes(&topic.name, most)?;
-    }
-    let mut claim = None;
-    if let Some(key) = key {
-        dedup::check_body(&body)?;
-        let to = (&topic, wanted.schedule.is_some());
-        let describe = |print: &mut _| dedup::describe(print, &wanted, &body);
-        claim = Some(
-            Box::pin(publish::dedup::claim(
-                &app, &bytes.cx, to, &key, describe, deadline,
-            ))
-            .await?,
-        );
-    }
-    let layout = claim.map_or_else(|| topic.layout(), |claim| claim.used.layout);
-    wanted.partition = keys::checked_partition(&topic, layout, &wanted, &body)?;
-    let trace = Trace::of(&bytes.headers, &body, &app.memory);
-    let claim = claim.as_ref();
-    let trace = trace.as_ref();
-    let at = Publish {
-        app: &app,
-        topic: &topic,
-        layout,
-        wanted,
-        deadline,
-        producer,
-        claim,
-        trace,
-        invalid: None,
-        cx: &bytes.cx,
-    };
-    at.allow_kafka_form(&body).await?;
-    let body = at.formatted_body(body)?;
 
-    let invalid = match is_validated(&topic) {
-        true => Box::pin(at.validate(&body, &bytes.body)).await?,
-        false => None,
+    request.check_sizes(&body)?;
+    let claim = match key {
+        Some(key) => Some(
+            Box::pin(request.claim(&key, &body, Search::IfNeeded))
+                .await?
+                .0,
+        ),
+        None => None,
     };
-    let at = Publish {
-        invalid: invalid.as_ref(),
-        ..at
-    };
+    let (prepared, body) = request.prepare(body, claim).await?;
+    let at = request.state(&prepared);
     if let Some(rejection) = at.rejection().filter(|_| !at.may_be_retry(&body)) {
         return Err(rejection);
     }
 
-    let body = at.traced_body(body);
     if let Some(schedule) = wanted.schedule {
         return Box::pin(at.publish_delayed(body, schedule)).await;
     }
     // Box the futures of the larger branches to keep this function's future small, because the
     // future is copied several times for each request.
     match body {
-        Body::One(record) => at.one(record).await,
+        Body::One(record) => at
+            .one(&record)
+            .await
+            .map(|it| acknowledgement(it.leader_epoch, &it)),
         Body::Many(records) => Box::pin(at.many(records)).await,
         Body::Lines(lines) => Box::pin(at.lines(lines)).await,
         // If the client sent a compressed batch, store it compressed, provided that this saves
@@ -272,30 +258,28 @@ struct Publish<'a> {
 }
 
 impl Publish<'_> {
-    async fn one(&self, record: NewRecord<'_>) -> ServiceResult<Response> {
+    async fn one(&self, record: &NewRecord<'_>) -> ServiceResult<Published> {
         self.check_place(self.producer.is_some(), record.key.is_some())?;
         let partition = self.choose(record.key.as_deref(), self.app.turn());
         let mut builder = BatchBuilder::new();
-        push(&mut builder, &record, self.format());
+        push(&mut builder, record, self.format());
         self.sign(&mut builder, 0)?;
         let appended = self
             .append(
                 partition,
-                self.build(builder, [&record])?.claimed(self.claim, 0),
+                self.build(builder, [record])?.claimed(self.claim, 0),
             )
             .await?;
         self.report_invalid(|_| Some((partition, appended.base_offset)));
-        let epoch = appended.leader_epoch;
-        let published = Published {
+        Ok(Published {
             topic: self.topic.name.to_string(),
             partition,
             offset: appended.base_offset,
             timestamp_ms: appended.timestamp_ms,
-            leader_epoch: epoch,
+            leader_epoch: appended.leader_epoch,
             isr: appended.isr,
             duplicate: appended.duplicate,
-        };
-        Ok(acknowledgement(epoch, &published))
+        })
     }
 
     async fn batch(&self, batch: Batch) -> ServiceResult<Response> {

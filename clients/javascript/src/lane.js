@@ -1,6 +1,7 @@
 // One partition as an idempotent producer sees it. One request is in flight, and the publishes that wait for it share the next one.
 
 import { Refused, Unavailable, refusedWith } from './errors.js';
+import { canShare } from './sending.js';
 import { randomId } from './transport.js';
 
 /** @typedef {import('./records.js').Delivery} Delivery */
@@ -11,11 +12,12 @@ import { randomId } from './transport.js';
  */
 
 /**
- * Records that are stored together, or not at all.
+ * The records of one request.
  * @typedef {object} Publish
  * @property {Wire[]} records
  * @property {boolean} isList Otherwise the body is the only record itself.
  * @property {import('./sending.js').Sending} sending
+ * @property {string[]} keys The idempotency key of each record, if they have any.
  * @property {number} until The last time at which an attempt may begin.
  */
 
@@ -65,14 +67,14 @@ export class Lane {
     return new Promise((resolve, reject) => {
       const { records, sending } = publish;
       const characters = records.reduce((sum, record) => sum + record.traced.length, 0);
-      const open = sending.isAlone ? undefined : this.#open;
+      const open = this.#open && canShare(this.#open.calls[0].sending, sending) ? this.#open : undefined;
       const fits = open && open.records + records.length <= RECORDS_MAX && open.characters + characters <= COMBINED_CHARACTERS_MAX;
 
       const batch = fits ? open : this.#queueBatch();
       batch.calls.push({ ...publish, queuedAt: performance.now(), resolve, reject });
       batch.records += records.length;
       batch.characters += characters;
-      this.#open = sending.isAlone ? undefined : batch;
+      this.#open = batch;
     });
   }
 
@@ -164,5 +166,6 @@ function combined(calls) {
 
   // One call's large record must not cost the others their trace headers.
   const records = calls.flatMap((call) => call.records.map(({ traced }) => ({ traced, untraced: traced })));
-  return { records, isList: true, sending: calls[0].sending, until: Math.min(...calls.map((call) => call.until)) };
+  const keys = calls.flatMap((call) => call.keys);
+  return { records, isList: true, sending: calls[0].sending, keys, until: Math.min(...calls.map((call) => call.until)) };
 }

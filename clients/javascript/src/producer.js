@@ -4,7 +4,7 @@ import { MalformedAnswer, PartlyPublished, PubsubError, Refused, refusedWith } f
 import { Lane, RECORDS_MAX } from './lane.js';
 import { FLAG, MILLISECONDS, OBJECT, ANYTHING, WHOLE, checked, oneOf, segment, shown } from './options.js';
 import { partitionOfKey, toWire } from './records.js';
-import { RECORD_OPTIONS, lacksDeduplication, sendingOf, withKey } from './sending.js';
+import { RECORD_OPTIONS, canShare, lacksDeduplication, sendingOf, withKey } from './sending.js';
 import { spansOf } from './tracing.js';
 import { randomId } from './transport.js';
 
@@ -105,8 +105,7 @@ export class Producer {
 
   /**
    * Publishes many records, in as few requests as fit; those of one key stay in order, and so does the answer. Throws
-   * PartlyPublished if a request failed after another one succeeded. A record with an idempotency key or a delay is sent in a
-   * request of its own.
+   * PartlyPublished if a request failed after another one succeeded. A record with a delay is sent in a request of its own.
    * @param {Iterable<import('./records.js').NewRecord<T>>} given
    * @returns {Promise<Delivery[]>}
    */
@@ -129,7 +128,8 @@ export class Producer {
     const text = this.#textOf(record, untraced);
     const sending = sendingOf(record, this.#options);
     const until = this.#deadline();
-    return this.#deliver(await this.#place(record, sending, undefined, until), { records: [text], isList: false, sending, until });
+    const publish = { records: [text], isList: false, sending, keys: keysOf([sending]), until };
+    return this.#deliver(await this.#place(record, sending, undefined, until), publish);
   }
 
   /** @param {NewRecord[]} records @param {NewRecord[]} untraced */
@@ -152,7 +152,7 @@ export class Producer {
     try {
       for (const [partition, indices] of shares) {
         for (const piece of this.#pieces(indices, texts, sendings)) {
-          const sending = this.#sendPiece(partition, piece.map((index) => texts[index]), sendings[piece[0]]);
+          const sending = this.#sendPiece(partition, piece.map((index) => texts[index]), piece.map((index) => sendings[index]));
           const sent = await sending.catch((error) => Promise.reject(renumbered(error, piece)));
           piece.forEach((index, at) => (deliveries[index] = sent[at]));
         }
@@ -178,7 +178,7 @@ export class Producer {
     for (const index of indices) {
       const grown = texts[index].traced.length;
       const isFull = piece.length >= RECORDS_MAX || size + grown > CHARACTERS_MAX;
-      if (piece.length > 0 && (isFull || sendings[piece[0]].isAlone || sendings[index].isAlone)) {
+      if (piece.length > 0 && (isFull || !canShare(sendings[piece[0]], sendings[index]))) {
         yield piece;
         [piece, size] = [[], 0];
       }
@@ -197,11 +197,12 @@ export class Producer {
   /**
    * @param {number | undefined} partition
    * @param {Wire[]} texts
-   * @param {Sending} sending
+   * @param {Sending[]} sendings
    */
-  #sendPiece(partition, texts, sending) {
-    // The same body as `publish` sends, so that either call can repeat the other.
-    return this.#deliver(partition, { records: texts, isList: !sending.isAlone, sending, until: this.#deadline() });
+  #sendPiece(partition, texts, sendings) {
+    const [sending, keys] = [sendings[0], keysOf(sendings)];
+    const isList = keys.length !== 1 && !sending.isDelayed;
+    return this.#deliver(partition, { records: texts, isList, sending, keys, until: this.#deadline() });
   }
 
   /**
@@ -228,20 +229,24 @@ export class Producer {
   /** @param {Reply} reply @param {Publish} publish @returns {Delivery[]} */
   #deliveriesOf(reply, { records, isList, sending }) {
     const response = this.#transport.parse(reply);
-    const outcome = { retries: reply.retries, ...(sending.idempotencyKey === undefined ? {} : { duplicate: response.duplicate === true }) };
+    /** @param {{ duplicate?: boolean }} result */
+    const outcomeOf = (result) => ({
+      retries: reply.retries,
+      ...(sending.idempotencyKey === undefined ? {} : { duplicate: result.duplicate === true }),
+    });
     if (sending.isDelayed) {
       // A warning about a generated key would mean nothing to the caller.
       const warnings = sending.idempotencyKey === undefined ? [] : (response.warnings ?? []);
       this.#logWarnings(warnings);
       const warned = warnings.length > 0 ? { warnings } : {};
-      return [deliveryOf({ dueMs: Number(response.due_ms), id: response.id, ...outcome, ...warned })];
+      return [deliveryOf({ dueMs: Number(response.due_ms), id: response.id, ...outcomeOf(response), ...warned })];
     }
-    /** @type {{ partition: number, offset: number }[]} */
+    /** @type {{ partition: number, offset: number, duplicate?: boolean }[]} */
     const results = isList ? (response.results ?? []) : [response];
     if (results.length !== records.length) {
       throw new MalformedAnswer(reply.broker, `${records.length} records were sent, but the response has ${results.length} results`);
     }
-    return results.map((result) => deliveryOf({ partition: Number(result.partition), offset: Number(result.offset), ...outcome }));
+    return results.map((result) => deliveryOf({ partition: Number(result.partition), offset: Number(result.offset), ...outcomeOf(result) }));
   }
 
   /** @param {string[]} warnings */
@@ -319,10 +324,13 @@ export class Producer {
       patienceMs: commitTimeoutMs + ANSWER_SLACK_MS,
       deadlineMs: publish.until - performance.now(),
     };
-    const body = publish.isList ? listOf(publish.records) : publish.records[0];
+    const hasOwnKeys = publish.keys.length > 1;
+    const records = hasOwnKeys ? publish.records.map((record, index) => keyed(record, publish.keys[index])) : publish.records;
+    const body = publish.isList ? listOf(records) : records[0];
 
     let reply;
     if (sequence) reply = await this.#sendInSequence(request, body, sequence);
+    else if (hasOwnKeys) reply = await this.#post({ ...request, once: false }, body);
     else if (idempotencyKey !== undefined) reply = await this.#post(withKey(request, idempotencyKey), body);
     else if (isDelayed && this.#idempotent) reply = await this.#sendWithGeneratedKey(request, body, publish.until);
     else reply = await this.#post(request, body);
@@ -385,6 +393,22 @@ function renumbered(error, piece) {
 
   const index = piece[fault.loc.includes('records') ? Number(fault.loc[2]) : 0];
   return new Refused(error.broker, { ...error.problem, detail: [{ ...fault, loc: ['body', 'records', String(index), 'value'] }] });
+}
+
+/** @param {Sending[]} sendings */
+function keysOf(sendings) {
+  return sendings.flatMap(({ idempotencyKey }) => idempotencyKey ?? []);
+}
+
+/**
+ * Returns a record with its idempotency key, as it is sent among others.
+ * @param {Wire} record
+ * @param {string} key
+ * @returns {Wire}
+ */
+function keyed({ traced, untraced }, key) {
+  const start = `{"idempotency_key":${JSON.stringify(key)},`;
+  return { traced: start + traced.slice(1), untraced: start + untraced.slice(1) };
 }
 
 /** @param {Wire[]} records @returns {Wire} */

@@ -6,8 +6,8 @@ import { TIME, checked, timeMs } from './options.js';
 /** @typedef {import('./records.js').RecordOptions} RecordOptions */
 
 /**
- * How a record is sent. `isAlone`: it needs a request of its own, because a key or a delayed record's id covers a whole request.
- * @typedef {{ idempotencyKey?: string, delayMs?: number, deliverAtMs?: number, isDelayed: boolean, isAlone: boolean }} Sending
+ * How a record is sent.
+ * @typedef {{ idempotencyKey?: string, delayMs?: number, deliverAtMs?: number, isDelayed: boolean }} Sending
  */
 
 const DELAY_MS_MAX = 30 * 24 * 3_600_000;
@@ -30,11 +30,19 @@ export function sendingOf(record, producer) {
   if (own !== undefined && at !== undefined) throw new TypeError('delayMs and at cannot be combined: pass one of them');
   const hasOwnDelay = Number(own) > 0 || at !== undefined;
   if (hasOwnDelay && producer.acks !== 'all') throw new TypeError(`acks is '${producer.acks}': a delay requires acks: 'all'`);
-  if (at !== undefined) return { idempotencyKey, deliverAtMs: timeMs(at), isDelayed: true, isAlone: true };
+  if (at !== undefined) return { idempotencyKey, deliverAtMs: timeMs(at), isDelayed: true };
   // Brokers accept only whole numbers.
   const delayMs = Math.ceil(own ?? producer.delayMs ?? 0) || undefined;
-  const isDelayed = delayMs !== undefined;
-  return { idempotencyKey, delayMs, isDelayed, isAlone: isDelayed || idempotencyKey !== undefined };
+  return { idempotencyKey, delayMs, isDelayed: delayMs !== undefined };
+}
+
+/**
+ * Whether two records can be in one request. A delayed one cannot, because its id covers the whole request.
+ * @param {Sending} one
+ * @param {Sending} other
+ */
+export function canShare(one, other) {
+  return !one.isDelayed && !other.isDelayed && (one.idempotencyKey === undefined) === (other.idempotencyKey === undefined);
 }
 
 /**

@@ -71,14 +71,23 @@ test('a missing topic fails all calls with one request', options, async () => {
   assert.deepEqual(sizes(seen), [5]);
 });
 
-test('a delay or an idempotency key is never shared, and order is kept around it', options, async () => {
+test('idempotency keys share a request, delays do not, and order is kept around them', options, async () => {
   const seen = await observed(cluster);
   const producer = seen.client.producer(seen.topic);
   const own = [{}, {}, { idempotencyKey: 'a' }, { idempotencyKey: 'b' }, {}, {}];
   await Promise.all(own.map((more, value) => producer.publish(value, { key: 'k', ...more })));
   const delayed = seen.client.producer(seen.topic, { partition: 0, delayMs: 3_600_000 });
   await Promise.all([delayed.publish(6), delayed.publish(7)]);
-  assert.deepEqual([sizes(seen), await stored(seen)], [[2, 1, 1, 2, 1, 1], numbers(6)]);
+  assert.deepEqual([sizes(seen), await stored(seen)], [[2, 2, 2, 1, 1], numbers(6)]);
+});
+
+test('a reused idempotency key fails only its own call', options, async () => {
+  const seen = await observed(cluster);
+  const producer = seen.client.producer(seen.topic);
+  await producer.publish(0, { key: 'k', idempotencyKey: 'used' });
+  const calls = ['a', 'used', 'b'].map((idempotencyKey, index) => producer.publish(index + 1, { key: 'k', idempotencyKey }));
+  const outcomes = (await Promise.allSettled(calls)).map(({ status }) => status);
+  assert.deepEqual([outcomes, await stored(seen)], [['fulfilled', 'rejected', 'fulfilled'], [0, 1, 3]]);
 });
 
 test('a lost response stores each record once', options, async () => {

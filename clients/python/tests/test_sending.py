@@ -47,10 +47,11 @@ def test_a_batch_is_split_at_records_with_their_own_options_and_keeps_its_order(
     broker = Broker()
     records = [NewRecord(n, "k", idempotency_key=f"i{n}" if n in (2, 3) else None) for n in range(6)]
     broker.client.producer("t").publish_many([*records, NewRecord(6, delay=1), NewRecord(7, delay=1)])
-    assert [values_of(request) for request in broker.requests] == [[0, 1], [2], [3], [4, 5], [6], [7]]
-    assert [request.headers.get("producer-seq") for request in broker.requests] == ["0", None, None, "2", None, None]
+    assert [values_of(request) for request in broker.requests] == [[0, 1], [2, 3], [4, 5], [6], [7]]
+    assert [request.headers.get("producer-seq") for request in broker.requests] == ["0", None, "2", None, None]
     keyed = broker.requests[1]
-    assert (keyed.headers["idempotency-key"], keyed.url.params["dedup"]) == ("i2", "true")
+    assert [record["idempotency_key"] for record in json.loads(keyed.content)["records"]] == ["i2", "i3"]
+    assert "idempotency-key" not in keyed.headers
     assert "partition" not in keyed.url.params
 
 

@@ -93,10 +93,10 @@ def test_a_missing_topic_fails_all_calls_of_a_request_at_once(seen):
     assert seen.sizes() == [1, 4]
 
 
-def test_an_idempotency_key_is_never_shared_and_order_is_kept_around_it(seen, producer):
+def test_records_with_idempotency_keys_share_a_request_and_order_is_kept_around_them(seen, producer):
     keys = [None, None, None, "a", "a", None, None]
     assert together(seen, [producer.publish("same", idempotency_key=key) for key in keys]) == [0, 1, 2, 3, 3, 4, 5]
-    assert seen.sizes() == [1, 2, 1, 1, 2]
+    assert seen.sizes() == [1, 2, 2, 2]
 
 
 def test_a_delay_is_never_shared(seen, topic):

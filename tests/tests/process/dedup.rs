@@ -1,6 +1,7 @@
 //! Publishes with an `Idempotency-Key`, and the trace context of a publish, on real brokers.
 
 mod faults;
+mod keyed;
 mod trace;
 
 use anyhow::ensure;

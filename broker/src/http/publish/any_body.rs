@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use super::body::{Body, producer, read};
+use super::body::{Body, Parsed, producer, read};
 use crate::http::publish::json::NewRecord;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
@@ -207,16 +207,17 @@ fn taken(headers: &HeaderMap, body: Vec<u8>) -> bool {
         )
     };
     match read(headers, &body, &StoredConfig::with_copies(1, 1)) {
-        Ok(Body::One(record)) => one(&record),
-        Ok(Body::Lines(lines)) => lines
+        Ok(Parsed::Whole(Body::One(record))) => one(&record),
+        Ok(Parsed::Whole(Body::Lines(lines))) => lines
             .into_batches()
             .flatten()
             .for_each(|record| one(&record)),
-        Ok(Body::Many(records)) => {
+        Ok(Parsed::Keyed(records)) => records.iter().for_each(|(_, record)| one(record)),
+        Ok(Parsed::Whole(Body::Many(records))) => {
             assert!(!records.is_empty());
             records.iter().for_each(one);
         }
-        Ok(Body::Batch { plain: batch, .. }) => {
+        Ok(Parsed::Whole(Body::Batch { plain: batch, .. })) => {
             assert!(batch.count() > 0);
             batch
                 .records()

@@ -1,6 +1,8 @@
 //! Parses the body of a publish request: JSON, NDJSON, raw bytes or a binary batch.
 
-use crate::http::publish::json::{JsonBody, NewRecord, check_batch, excess, read_json};
+use crate::http::publish::json::{
+    JsonBody, KeyedRecord, NewRecord, check_batch, excess, read_json,
+};
 use crate::http::publish::lines::Lines;
 use crate::http::serve::call::{header_text, without_mark};
 use crate::http::serve::headers::{PRODUCER_EPOCH, PRODUCER_ID, PRODUCER_SEQ};
@@ -18,7 +20,14 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use uuid::Uuid;
 
-/// The records of one request.
+/// What a request publishes.
+pub(super) enum Parsed<'a> {
+    Whole(Body<'a>),
+    /// Records that are each published like a request with that idempotency key.
+    Keyed(Vec<KeyedRecord<'a>>),
+}
+
+/// The records of one publish.
 pub(super) enum Body<'a> {
     /// A single record.
     One(NewRecord<'a>),
@@ -142,7 +151,7 @@ pub(super) fn read<'a>(
     headers: &'a HeaderMap,
     body: &'a Bytes,
     config: &StoredConfig,
-) -> ServiceResult<Body<'a>> {
+) -> ServiceResult<Parsed<'a>> {
     let most = config.record_bytes_max().max(RECORD_BYTES_MAX);
     let mut body = parse(headers, body, most, config.batch_bytes_max())?;
     let is_metadata = |name: &&str| *name == KEY_HEADER || name.starts_with(RECORD_HEADER_PREFIX);
@@ -151,14 +160,14 @@ pub(super) fn read<'a>(
         headers.keys().map(HeaderName::as_str).find(is_metadata),
     ) {
         (_, None) => {}
-        (Body::One(record), Some(_)) => add_metadata(record, headers)?,
-        (Body::Many(_) | Body::Lines(_) | Body::Batch { .. }, Some(name)) => {
+        (Parsed::Whole(Body::One(record)), Some(_)) => add_metadata(record, headers)?,
+        (_, Some(name)) => {
             let msg = "this HTTP header is allowed only when the body is a single record: instead, \
                 set the key and headers fields in each record of the body";
             return Err(ServiceError::field("value_error", &["header", name], msg));
         }
     }
-    if let Body::One(record) = &body
+    if let Parsed::Whole(Body::One(record)) = &body
         && let Some(size) = record.excess(most)
     {
         let detail = format!(
@@ -174,7 +183,7 @@ fn parse<'a>(
     body: &'a Bytes,
     most: usize,
     batch_bytes_max: usize,
-) -> ServiceResult<Body<'a>> {
+) -> ServiceResult<Parsed<'a>> {
     let full = header_text(headers, header::CONTENT_TYPE);
     let media = full
         .split(';')
@@ -192,12 +201,12 @@ fn parse<'a>(
             })
         }
         NDJSON | "application/ndjson" | "application/jsonl" => {
-            Ok(Body::Lines(Lines::read(body, most)?))
+            Ok(Parsed::Whole(Body::Lines(Lines::read(body, most)?)))
         }
-        "application/octet-stream" => Ok(Body::One(raw(ValueKind::Bytes, Cow::Borrowed(body)))),
+        "application/octet-stream" => Ok(raw(ValueKind::Bytes, Cow::Borrowed(body))),
         BATCH_MEDIA_TYPE => {
             let (sent, plain) = read_batch(body, most, batch_bytes_max)?;
-            Ok(Body::Batch { sent, plain })
+            Ok(Parsed::Whole(Body::Batch { sent, plain }))
         }
         text if text.starts_with("text/") => {
             let foreign =
@@ -209,7 +218,7 @@ fn parse<'a>(
                 invalid("the body is not UTF-8; send it as application/octet-stream")
             })?;
             let value = serde_json::to_vec(text).expect("a string is JSON");
-            Ok(Body::One(raw(ValueKind::Json, Cow::Owned(value))))
+            Ok(raw(ValueKind::Json, Cow::Owned(value)))
         }
         other if other.ends_with("+json") => json(body, most),
         other => {
@@ -226,10 +235,11 @@ const FORM: &str = "the body is not JSON, and was sent as a form (the default co
     for text add -H 'content-type: text/plain', for JSON lines -H 'content-type: application/x-ndjson' and \
     --data-binary";
 
-fn json(body: &[u8], most: usize) -> ServiceResult<Body<'_>> {
+fn json(body: &[u8], most: usize) -> ServiceResult<Parsed<'_>> {
     Ok(match read_json(body, most)? {
-        JsonBody::One(record) => Body::One(record),
-        JsonBody::Many(records) => Body::Many(records),
+        JsonBody::One(record) => Parsed::Whole(Body::One(record)),
+        JsonBody::Many(records) => Parsed::Whole(Body::Many(records)),
+        JsonBody::Keyed(records) => Parsed::Keyed(records),
     })
 }
 
@@ -244,14 +254,14 @@ fn charset(media: &str) -> Option<String> {
     media.split(';').skip(1).find_map(named)
 }
 
-fn raw(kind: ValueKind, value: Cow<'_, [u8]>) -> NewRecord<'_> {
-    NewRecord {
+fn raw(kind: ValueKind, value: Cow<'_, [u8]>) -> Parsed<'_> {
+    Parsed::Whole(Body::One(NewRecord {
         key: None,
         headers: Cow::Borrowed(&[]),
         kind,
         value,
         kafka: None,
-    }
+    }))
 }
 
 /// Sets a record's key and headers from the request's HTTP headers. Fails if the body already gives
@@ -386,7 +396,8 @@ mod tests {
             ("pubsub-header-trace", "7"),
         ]);
         let body = Bytes::from_static(&[0, 255]);
-        let Body::One(record) = read(&headers, &body, &StoredConfig::with_copies(1, 1)).unwrap()
+        let Parsed::Whole(Body::One(record)) =
+            read(&headers, &body, &StoredConfig::with_copies(1, 1)).unwrap()
         else {
             panic!("one record")
         };
@@ -402,7 +413,8 @@ mod tests {
     fn text_becomes_a_json_string() {
         let headers = headers(&[("content-type", "text/plain; charset=utf-8")]);
         let body = Bytes::from_static(b"a \"b\"");
-        let Body::One(record) = read(&headers, &body, &StoredConfig::with_copies(1, 1)).unwrap()
+        let Parsed::Whole(Body::One(record)) =
+            read(&headers, &body, &StoredConfig::with_copies(1, 1)).unwrap()
         else {
             panic!("one record")
         };
@@ -507,7 +519,10 @@ mod tests {
         ] {
             let headers = headers(&[("content-type", media)]);
             let body = Bytes::copy_from_slice(body);
-            let body = read(&headers, &body, &StoredConfig::with_copies(1, 1)).unwrap();
+            let Ok(Parsed::Whole(body)) = read(&headers, &body, &StoredConfig::with_copies(1, 1))
+            else {
+                panic!("{media} was refused")
+            };
             assert!(body.check_sizes(&topic, 8).is_ok(), "{media}");
             let refused = body.check_sizes(&topic, 7).unwrap_err();
             assert_eq!(refused.code(), ProblemCode::RecordTooLarge, "{media}");

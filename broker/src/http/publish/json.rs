@@ -1,18 +1,20 @@
 //! Parses published records from JSON request bodies. Values are kept as their original JSON text.
 
 use crate::http::serve::call::without_mark;
-use crate::http::serve::json::{AtMost, json_fault};
+use crate::http::serve::json::{AtMost, check_elements, json_fault};
 use crate::http::serve::names::nearest;
 use crate::service::error::{ServiceError, ServiceResult, UNKNOWN_FIELD};
 use base64::Engine;
-use pubsub_core::limits::JSON_RECORDS_MAX;
+use pubsub_core::limits::{JSON_ELEMENTS_MAX, JSON_RECORDS_MAX, KEYED_RECORDS_MAX};
 use pubsub_core::record::{Batch, KafkaForm, ValueKind, check_json_text};
+use pubsub_core::wire::dedup::check_idempotency_key;
 use pubsub_core::wire::error::ProblemCode;
 use serde::Deserialize;
 use serde::de::{Deserializer, Error, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::fmt;
+use std::marker::PhantomData;
 
 /// One record to be appended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,6 +29,9 @@ pub(crate) struct NewRecord<'a> {
     /// see, such as the producer's timestamp.
     pub(crate) kafka: Option<Box<KafkaForm>>,
 }
+
+/// A record of a list in which each has its own idempotency key.
+pub(crate) type KeyedRecord<'a> = (String, NewRecord<'a>);
 
 impl NewRecord<'_> {
     /// Returns the combined size of the key, headers and value in bytes, if it exceeds `most`.
@@ -74,14 +79,16 @@ pub(crate) enum JsonBody<'a> {
     One(NewRecord<'a>),
     /// Several records, sent as `{"records": […]}`.
     Many(Vec<NewRecord<'a>>),
+    /// Like `Many`, but each record has an `idempotency_key`.
+    Keyed(Vec<KeyedRecord<'a>>),
 }
 
 /// Parses a JSON body. Each record may have up to `most` bytes.
 ///
 /// # Errors
 /// 422 with the location of the error, or 413 for a record that is too large.
-pub(crate) fn read_json(body: &[u8], most: usize) -> ServiceResult<JsonBody<'_>> {
-    let mut fields: Fields<'_> = serde_json::from_slice(without_mark(body))
+pub(crate) fn read_json<'a>(body: &'a [u8], most: usize) -> ServiceResult<JsonBody<'a>> {
+    let mut fields: Fields<'_, Records<'_>> = serde_json::from_slice(without_mark(body))
         .map_err(|error| json_fault(&error, &["body"]))?;
     let Some(AtMost(records)) = fields.records.take() else {
         return Ok(JsonBody::One(fields.record(&["body"], most)?));
@@ -94,17 +101,29 @@ pub(crate) fn read_json(body: &[u8], most: usize) -> ServiceResult<JsonBody<'_>>
             "send at least one record",
         ));
     }
-    let records = records.into_iter().enumerate().map(|(index, fields)| {
-        if fields.records.is_some() {
-            return Err(ServiceError::field(
-                "value_error",
-                &["body", "records"],
-                "an entry of the records array cannot have its own records field",
-            ));
-        }
-        fields.record(&["body", "records", &index.to_string()], most)
-    });
-    Ok(JsonBody::Many(records.collect::<ServiceResult<_>>()?))
+
+    let is_keyed = records[0].idempotency_key.is_some();
+    if is_keyed && records.len() > KEYED_RECORDS_MAX {
+        let msg = format!("at most {KEYED_RECORDS_MAX} records can have an idempotency_key");
+        return Err(ServiceError::field("too_long", &["body", "records"], msg));
+    }
+    let records = records.into_iter().enumerate();
+    if !is_keyed {
+        let read = |(index, fields): (usize, Fields<'a>)| {
+            fields.record(&["body", "records", &index.to_string()], most)
+        };
+        return Ok(JsonBody::Many(
+            records.map(read).collect::<ServiceResult<_>>()?,
+        ));
+    }
+
+    let read = |(index, mut fields): (usize, Fields<'a>)| {
+        let at = ["body", "records", &index.to_string()];
+        Ok((fields.take_idempotency_key(&at)?, fields.record(&at, most)?))
+    };
+    Ok(JsonBody::Keyed(
+        records.map(read).collect::<ServiceResult<_>>()?,
+    ))
 }
 
 /// Parses one record from a line of an NDJSON body. `number` is the line number, for use in errors.
@@ -177,9 +196,12 @@ fn check_size(excess: Option<usize>, which: &str, most: usize) -> ServiceResult<
     Err(ServiceError::new(ProblemCode::RecordTooLarge, detail))
 }
 
-/// The unvalidated fields of a record, or of a body with several records.
+type Records<'a> = AtMost<Fields<'a>, JSON_RECORDS_MAX>;
+
+/// The unvalidated fields of a record, or of a body with several records. Only the outermost object
+/// decodes its `records`, because nested lists would multiply their limit.
 #[derive(Default)]
-struct Fields<'a> {
+struct Fields<'a, R = IgnoredAny> {
     key: Option<&'a RawValue>,
     value: Option<&'a RawValue>,
     headers: Option<&'a RawValue>,
@@ -187,7 +209,8 @@ struct Fields<'a> {
     key_encoding: Option<&'a RawValue>,
     kafka: Option<&'a RawValue>,
     json_null: Option<&'a RawValue>,
-    records: Option<AtMost<Fields<'a>, JSON_RECORDS_MAX>>,
+    idempotency_key: Option<&'a RawValue>,
+    records: Option<R>,
     has_partition: bool,
     has_offset: bool,
     /// The name of the first unknown field.
@@ -205,22 +228,22 @@ const FIELDS: [&str; 7] = [
     "json_null",
 ];
 
-impl<'de> Deserialize<'de> for Fields<'de> {
+impl<'de, R: Deserialize<'de> + Default> Deserialize<'de> for Fields<'de, R> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_map(FieldsVisitor)
+        from.deserialize_map(FieldsVisitor(PhantomData))
     }
 }
 
-struct FieldsVisitor;
+struct FieldsVisitor<R>(PhantomData<R>);
 
-impl<'de> Visitor<'de> for FieldsVisitor {
-    type Value = Fields<'de>;
+impl<'de, R: Deserialize<'de> + Default> Visitor<'de> for FieldsVisitor<R> {
+    type Value = Fields<'de, R>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object with key, value and headers")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Fields<'de>, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
         let mut fields = Fields::default();
         while let Some(name) = map.next_key::<Cow<'de, str>>()? {
             let slot = match name.as_ref() {
@@ -231,6 +254,7 @@ impl<'de> Visitor<'de> for FieldsVisitor {
                 "key_encoding" => &mut fields.key_encoding,
                 "kafka" => &mut fields.kafka,
                 "json_null" => &mut fields.json_null,
+                "idempotency_key" => &mut fields.idempotency_key,
                 "records" => {
                     if fields.records.replace(map.next_value()?).is_some() {
                         return Err(A::Error::duplicate_field("records"));
@@ -260,7 +284,19 @@ impl<'de> Visitor<'de> for FieldsVisitor {
     }
 }
 
-impl<'a> Fields<'a> {
+impl<'a, R> Fields<'a, R> {
+    fn take_idempotency_key(&mut self, at: &[&str]) -> ServiceResult<String> {
+        let fault = |kind: &str, msg: &str| {
+            ServiceError::field(kind, &[at, &["idempotency_key"]].concat(), msg)
+        };
+        let given = self.idempotency_key.take();
+        let given = given.ok_or_else(|| fault("missing", IDEMPOTENCY_KEY))?;
+        let key: String = serde_json::from_str(given.get())
+            .map_err(|_| fault("string_type", "an idempotency key must be a string"))?;
+        check_idempotency_key(&key).map_err(|msg| fault("value_error", msg))?;
+        Ok(key)
+    }
+
     fn record(self, at: &[&str], most: usize) -> ServiceResult<NewRecord<'a>> {
         let fault = |kind: &str, field: &str, msg: &str| {
             ServiceError::field(kind, &[at, &[field]].concat(), msg)
@@ -274,6 +310,13 @@ impl<'a> Fields<'a> {
                 meant.as_deref().unwrap_or(".")
             );
             return Err(fault(UNKNOWN_FIELD, name, &msg));
+        }
+        if self.records.is_some() {
+            let msg = "a record cannot have its own records field";
+            return Err(fault("value_error", "records", msg));
+        }
+        if self.idempotency_key.is_some() {
+            return Err(fault("value_error", "idempotency_key", IDEMPOTENCY_KEY));
         }
         // Without an offset, the record was not read, so its author means to choose the partition.
         if self.has_partition && !self.has_offset {
@@ -334,6 +377,9 @@ impl<'a> Fields<'a> {
             }
             Some(_) => return Err(fault("enum", "value_encoding", ENCODINGS)),
         };
+        if let Some(form) = self.kafka {
+            check_elements(form.get().as_bytes(), JSON_ELEMENTS_MAX, at)?;
+        }
         let kafka = self
             .kafka
             .map_or(Ok(None), |form| serde_json::from_str(form.get()));
@@ -369,6 +415,7 @@ impl<'a> Fields<'a> {
             .iter()
             .zip(FIELDS)
             .find_map(|(given, name)| given.map(|_| name));
+        let beside = beside.or(self.idempotency_key.map(|_| "idempotency_key"));
         match beside.or(self.unknown.as_deref()) {
             Some(name) => {
                 let msg = "this field is not allowed at the top level of a body that has a records array: \
@@ -381,6 +428,8 @@ impl<'a> Fields<'a> {
 }
 
 const PARTITION: &str = "to choose the partition, use the query parameter partition";
+const IDEMPOTENCY_KEY: &str = "set idempotency_key in all records of a records array, or in none. For \
+    any other body, use the header Idempotency-Key";
 const BASE64: &str = "not standard base64 with padding";
 const KAFKA: &str = "the kafka field must be an object with the field timestamp_ms; its optional fields are \
     text, json_null and header_order";
@@ -426,7 +475,7 @@ mod tests {
     fn one(body: &str) -> NewRecord<'_> {
         match read_json(body.as_bytes(), RECORD_BYTES_MAX).unwrap() {
             JsonBody::One(record) => record,
-            JsonBody::Many(_) => panic!("one record"),
+            JsonBody::Many(_) | JsonBody::Keyed(_) => panic!("one record"),
         }
     }
 

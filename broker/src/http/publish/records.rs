@@ -7,7 +7,7 @@ use super::options::PublishOptions;
 use crate::http::serve::App;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
-use crate::service::publish::dedup::claim;
+use crate::service::publish::dedup::{Search, claim};
 use crate::service::publish::validation::is_validated;
 use crate::service::topics::Topic;
 use bytes::Bytes;
@@ -49,7 +49,7 @@ pub(in crate::http) async fn publish_records(
     let mut claimed = None;
     if let Some(Deduplication { key, window_ms }) = deduplication {
         let to = (topic, schedule.is_some());
-        let found = claim(app, cx, to, key, |_| {}, deadline).await?;
+        let (found, _) = claim(app, cx, to, (key, Search::IfNeeded), |_| {}, deadline).await?;
         claimed = Some(Claim { window_ms, ..found });
     }
     let at = Publish {

@@ -20,6 +20,12 @@ pub(super) struct InvalidRecord {
 }
 
 impl InvalidRecord {
+    /// Names a record that was checked by itself by its index in the request.
+    pub(super) fn move_into_list(&mut self, index: usize) {
+        self.location
+            .extend(["records".to_owned(), index.to_string()]);
+    }
+
     /// Returns the error for the request, unless the topic only reports invalid records.
     pub(super) fn rejection(&self) -> Option<ServiceError> {
         self.found.is_rejected.then(|| {

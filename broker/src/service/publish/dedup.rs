@@ -27,6 +27,13 @@ use tokio::time::Instant;
 /// the newest metadata.
 const RESPONSE_WAIT: Duration = Duration::from_secs(1);
 
+/// Whether to search for a key that the only partition's leader would find during the append.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Search {
+    IfNeeded,
+    Always,
+}
+
 /// The partitions to search for an earlier use of a key.
 #[derive(Clone, Copy)]
 struct SearchScope<'a> {
@@ -38,7 +45,7 @@ struct SearchScope<'a> {
 }
 
 /// Searches for an earlier use of an idempotency key, and returns the `Claim` to attach to the
-/// request's batches. The claim holds the key's hash and the request's fingerprint, which let a
+/// request's batches, and whether it found one. The claim holds the key's hash and the request's fingerprint, which let a
 /// partition's leader recognize a duplicate. The callback `describe` must add the request's
 /// contents to that fingerprint.
 ///
@@ -55,10 +62,10 @@ pub(crate) async fn claim(
     service: &Service,
     cx: &Context,
     (topic, is_delayed): (&Topic, bool),
-    key: &str,
+    (key, search): (&str, Search),
     describe: impl FnOnce(&mut Fingerprint),
     deadline: Instant,
-) -> ServiceResult<Claim> {
+) -> ServiceResult<(Claim, bool)> {
     cx.may_publish(topic.name.as_str())?;
     service
         .require_level(Feature::Deduplication, "Idempotency-Key")
@@ -77,7 +84,7 @@ pub(crate) async fn claim(
     // If the key was used before, reuse the partition layout of that first attempt. Each
     // retried record then goes to the same partition as before, and that partition's leader can
     // recognize it as a duplicate.
-    let earlier_use = find_key(service, topic, is_delayed, key, deadline).await?;
+    let earlier_use = find_key(service, (topic, is_delayed), (key, search), deadline).await?;
     let used = earlier_use.unwrap_or(this_use);
     if used.fingerprint != this_use.fingerprint {
         return Err(key_reused());
@@ -88,20 +95,20 @@ pub(crate) async fn claim(
         ));
     }
 
-    Ok(Claim {
+    let claim = Claim {
         topic: topic.id,
         key,
         used,
         window_ms: topic.entry.config.dedup_window(),
-    })
+    };
+    Ok((claim, earlier_use.is_some()))
 }
 
 /// Returns the earlier use of `key`, if any. Repeats a failed search until the deadline.
 async fn find_key(
     service: &Service,
-    topic: &Topic,
-    is_delayed: bool,
-    key: KeyHash,
+    (topic, is_delayed): (&Topic, bool),
+    (key, when): (KeyHash, Search),
     deadline: Instant,
 ) -> ServiceResult<Option<KeyUse>> {
     let mut attempts = Attempts::new(Destination::Any);
@@ -117,6 +124,7 @@ async fn find_key(
         };
 
         if !is_delayed
+            && when == Search::IfNeeded
             && let [only] = topic_partitions
             && let Some(leader) = only.leader
             && delay_partitions

@@ -136,7 +136,7 @@ class ProducerCore:
         tries = self._tries()
         partitions = (yield from self._count(tries)) if _is_ordered(record, sending) else 0
         partition = self._place(record, sending, partitions, self._turn() if record.key is None else 0)
-        return (yield from self._deliver(partition, Publish([body], False, sending, tries)))
+        return (yield from self._deliver(partition, Publish([body], False, sending, tries, _keys([sending]))))
 
     def _publish_many(self, given: Sequence[NewRecord], records: Sequence[NewRecord]) -> Steps[list[Delivery]]:
         """Publish records, in as few requests as fit; those of one key stay in order."""
@@ -153,7 +153,7 @@ class ProducerCore:
             for partition, indices in shares.items():
                 for piece in _pieces(indices, wires, sendings):
                     try:
-                        sent = yield from self._send_piece(partition, [wires[index] for index in piece], sendings[piece[0]])
+                        sent = yield from self._send_piece(partition, [wires[at] for at in piece], [sendings[at] for at in piece])
                     except ValidationFailed as error:
                         raise _renumbered(error, piece) from None
                     for index, delivery in zip(piece, sent):
@@ -175,9 +175,10 @@ class ProducerCore:
             raise ValueError(f"acks is {self._settings.acks!r}: a delay requires acks='all'")
         return sending
 
-    def _send_piece(self, partition: Optional[int], wires: list[Body], sending: Sending) -> Steps[list[Delivery]]:
-        # A record that is alone has the same body as `publish` sends, so that either call can repeat the other.
-        return self._deliver(partition, Publish(wires, not sending.is_alone, sending, self._tries()))
+    def _send_piece(self, partition: Optional[int], wires: list[Body], sendings: list[Sending]) -> Steps[list[Delivery]]:
+        sending, keys = sendings[0], _keys(sendings)
+        is_list = len(keys) != 1 and not sending.is_delayed
+        return self._deliver(partition, Publish(wires, is_list, sending, self._tries(), keys))
 
     def _deliver(self, partition: Optional[int], publish: Publish) -> Steps[list[Delivery]]:
         """Publish records, and return one delivery for each."""
@@ -193,8 +194,8 @@ class ProducerCore:
         sending, count = publish.sending, len(publish.records)
         response = reply.json()
         # Only requests that are safe to repeat are repeated after an unknown outcome, so none is possibly duplicated.
-        duplicate = sending.idempotency_key is not None and bool(response.get("duplicate"))
         if sending.is_delayed:
+            duplicate = sending.idempotency_key is not None and bool(response.get("duplicate"))
             # A warning about a generated key would mean nothing to the caller.
             warnings: tuple[str, ...] = () if sending.idempotency_key is None else tuple(response.get("warnings") or ())
             for warning in warnings:
@@ -205,7 +206,8 @@ class ProducerCore:
         if len(results) != count:
             raise MalformedAnswer(reply.broker, f"{count} records were sent, but the response has {len(results)} results")
         due_ms = None if sending.delay is None else round(time.time() * 1000)
-        return [Delivery(int(result["partition"]), int(result["offset"]), reply.retries, False, due_ms, duplicate) for result in results]
+        duplicates = [bool(publish.keys and result.get("duplicate")) for result in results]
+        return [Delivery(int(it["partition"]), int(it["offset"]), reply.retries, False, due_ms, was) for it, was in zip(results, duplicates)]
 
     def _place(self, record: NewRecord, sending: Sending, partitions: int, turn: int) -> Optional[int]:
         """Choose a record's partition, if this producer is the one to choose."""
@@ -269,10 +271,13 @@ class ProducerCore:
             patience=self._settings.commit_timeout + _ANSWER_SLACK,
             deadline=tries.left(),
         )
-        body = Body.joined(publish.records) if publish.is_list else publish.records[0]
+        records = list(map(Body.keyed, publish.records, publish.keys)) if len(publish.keys) > 1 else publish.records
+        body = Body.joined(records) if publish.is_list else records[0]
 
         if position:
             reply = yield from self._send_in_sequence(request, body, position)
+        elif len(publish.keys) > 1:
+            reply = yield from self._post(replace(request, repeatable=True), body)
         elif sending.idempotency_key is not None:
             reply = yield from self._post(_with_key(request, sending.idempotency_key), body)
         elif sending.is_delayed and self._idempotent:
@@ -318,6 +323,10 @@ def _is_ordered(record: NewRecord, sending: Sending) -> bool:
     return not sending.is_delayed and (sending.idempotency_key is None or record.key is not None)
 
 
+def _keys(sendings: Sequence[Sending]) -> list[str]:
+    return [sending.idempotency_key for sending in sendings if sending.idempotency_key is not None]
+
+
 def _renumbered(error: ValidationFailed, piece: Sequence[int]) -> ValidationFailed:
     """Name an invalid record by its index in the caller's list, and not in the request that had the records in `piece`."""
     detail = error.problem.get("detail")
@@ -349,7 +358,7 @@ def _pieces(indices: Sequence[int], wires: Sequence[Body], sendings: Sequence[Se
     for index in indices:
         grown, sending = len(wires[index].traced), sendings[index]
         is_full = len(piece) >= RECORDS_MAX or size + grown > _BYTES_MAX
-        if piece and (is_full or sending.is_alone or sending != sendings[piece[0]]):
+        if piece and (is_full or not sending.can_share(sendings[piece[0]])):
             yield piece
             piece, size = [], 0
         piece.append(index)
@@ -400,8 +409,7 @@ class Producer:
     def publish_many(self, records: Iterable[Any]) -> list[Delivery]:
         """Publish many records (`NewRecord`, records that were read, or plain values); the answer has their order.
 
-        A record with an idempotency key or a delay is sent in a request of its own. Raises PartlyPublished if a request failed
-        after another one succeeded.
+        A record with a delay is sent in a request of its own. Raises PartlyPublished if a request failed after another one succeeded.
         """
         return run(self._core.publish(as_records(records), is_batch=True), self._http)
 

@@ -16,14 +16,12 @@ _IDEMPOTENCY_KEY = re.compile(r"[!-~]{1,255}")
 
 @dataclass(frozen=True)
 class Sending:
-    """How a record is sent. Records can share a request only if this is equal for them."""
+    """How a record is sent."""
 
     idempotency_key: str | None = None
     #: In seconds.
     delay: float | None = None
     deliver_at_ms: int | None = None
-    #: Whether the record needs a request of its own, because a key or a delayed record's id covers a whole request.
-    is_alone: bool = False
 
     @staticmethod
     def of(idempotency_key: str | None, delay: float | timedelta | None, at: datetime | None) -> Sending:
@@ -39,12 +37,17 @@ class Sending:
         if seconds is not None:
             checks.seconds("delay", seconds, DELAY_MAX)
         deliver_at_ms = None if at is None else checks.time_ms("at", at)
-        return Sending(idempotency_key, seconds, deliver_at_ms, bool(idempotency_key or seconds or at))
+        return Sending(idempotency_key, seconds, deliver_at_ms)
 
     @property
     def is_delayed(self) -> bool:
         """Whether brokers hold the records until they are due."""
         return bool(self.delay) or self.deliver_at_ms is not None
+
+    def can_share(self, other: Sending) -> bool:
+        """Return whether two records can be in one request. A delayed one cannot, because its id covers the whole request."""
+        has_equal_options = self.delay == other.delay and (self.idempotency_key is None) == (other.idempotency_key is None)
+        return has_equal_options and not self.is_delayed and not other.is_delayed
 
     def query(self) -> dict[str, object]:
         """Return the query parameters of the delay."""

@@ -43,6 +43,12 @@ class Body:
         wire = to_json(traced.wire())
         return Body(wire, wire if traced is given else to_json(given.wire()))
 
+    def keyed(self, idempotency_key: str) -> Body:
+        """Return a record with its idempotency key, as it is sent among others."""
+        start = b'{"idempotency_key":' + to_json(idempotency_key) + b","
+        traced = start + self.traced[1:]
+        return Body(traced, traced if self.traced is self.untraced else start + self.untraced[1:])
+
     @staticmethod
     def joined(records: Sequence[Body]) -> Body:
         traced = b'{"records":[' + b",".join(record.traced for record in records) + b"]}"
@@ -53,13 +59,15 @@ class Body:
 
 @dataclass(frozen=True)
 class Publish:
-    """Records that are stored together, or not at all."""
+    """The records of one request."""
 
     records: Sequence[Body]
     #: Otherwise the body is the only record itself.
     is_list: bool
     sending: Sending
     tries: Backoff
+    #: The idempotency key of each record, if they have any.
+    keys: Sequence[str] = ()
 
 
 @dataclass(frozen=True)
@@ -83,7 +91,7 @@ class _Call:
         #: A call that never had time still gets one attempt.
         self.had_time = publish.tries.left() > 0
         #: Whether it may share a request with earlier calls.
-        self.may_join = not publish.sending.is_alone
+        self.may_join = True
         self.result: list[Delivery] | PubsubError | None = None
         self.is_cancelled = False
 
@@ -201,7 +209,7 @@ def too_late(tries: Backoff) -> Unavailable:
 
 def _can_follow(first: _Call, call: _Call) -> bool:
     shorter, longer = sorted([first.publish.tries.left(), call.publish.tries.left()])
-    return call.may_join and call.publish.sending == first.publish.sending and shorter >= _TIME_SHARE_MIN * longer
+    return call.may_join and call.publish.sending.can_share(first.publish.sending) and shorter >= _TIME_SHARE_MIN * longer
 
 
 def _combined(calls: list[_Call]) -> Publish:
@@ -210,4 +218,5 @@ def _combined(calls: list[_Call]) -> Publish:
 
     # One call's large record must not cost the others their trace headers.
     records = [Body(record.traced, record.traced) for call in calls for record in call.publish.records]
-    return Publish(records, True, calls[0].publish.sending, min((call.publish.tries for call in calls), key=Backoff.left))
+    keys = [key for call in calls for key in call.publish.keys]
+    return Publish(records, True, calls[0].publish.sending, min((call.publish.tries for call in calls), key=Backoff.left), keys)
