@@ -88,6 +88,13 @@ pub const SMALL_BODY_BYTES_MAX: usize = 4 << 10;
 /// Maximum number of records in one JSON document. The number is limited in addition to the
 /// document's size, because a parsed record takes more memory than its text.
 pub const JSON_RECORDS_MAX: usize = 100_000;
+/// Maximum number of elements and member names in a JSON body, except in the values of records. A
+/// decoded one takes up to 200 bytes.
+pub const JSON_ELEMENTS_MAX: usize = 200_000;
+/// The same limit for the progress of queues, whose ranges are decoded into a few bytes each.
+pub const PROGRESS_ELEMENTS_MAX: usize = 1_000_000;
+/// Maximum number of records with their own idempotency keys in one request.
+pub const KEYED_RECORDS_MAX: usize = 1_000;
 /// How long a client may go without reading any of a pending response, in milliseconds. Its
 /// connection is then closed, which frees its resources, such as a stream slot.
 pub const STALLED_MS_MAX: u32 = 300_000;

@@ -44,7 +44,7 @@ pub use crate::value::{KafkaForm, ValueKind};
 pub use acks::Acks;
 use bytes::{BufMut, Bytes, BytesMut};
 pub use compression::Compression;
-pub use json::{check_json_text, is_json, json_strings};
+pub use json::{check_json_text, exceeds_json_elements, is_json, json_strings};
 pub use kafka::{KafkaBatchError, KafkaSizes, LoggedBatch, header_bytes};
 pub use large::{check_record_size, raises_record_limit};
 pub use sparse::{Keyed, Thinned};

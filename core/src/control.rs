@@ -61,7 +61,7 @@ pub use status::{Counters, Risks, Status};
 pub use tenants::{
     bounded_replication_factor, check_partition_quota, check_replication_factor, tenant_feature,
 };
-pub use topics::{check_owner, check_schema_size, default_replication_factor};
+pub use topics::{check_owner, check_owner_size, check_schema_size, default_replication_factor};
 pub use upgrade::{may_have_outdated_brokers, outdated_broker_message};
 
 use crate::access::GrantSpec;

@@ -20,6 +20,39 @@ pub fn json_strings(mut json: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
+/// Returns whether a text has more than `most` elements and member names, without decoding it. The
+/// text need not be valid JSON.
+pub fn exceeds_json_elements(text: &[u8], most: usize) -> bool {
+    if text.len() <= most {
+        return false;
+    }
+    let (mut count, mut at) = (0, 0);
+    while let Some(byte) = text.get(at).filter(|_| count <= most) {
+        at += 1;
+        match byte {
+            b',' | b':' | b'[' | b'{' => count += 1,
+            b'"' => at = end_of_string(text, at),
+            _ => {}
+        }
+    }
+    count > most
+}
+
+/// Returns the index after the closing quote of the string that continues at `at`.
+fn end_of_string(text: &[u8], mut at: usize) -> usize {
+    while let Some(found) = text
+        .get(at..)
+        .and_then(|it| memchr::memchr2(b'"', b'\\', it))
+    {
+        at += found + 1;
+        if text[at - 1] == b'"' {
+            return at;
+        }
+        at += 1;
+    }
+    text.len()
+}
+
 /// Rejects JSON that is syntactically valid but that some readers cannot parse, so that one record
 /// cannot block its consumers. This covers numbers beyond a double's range, lone surrogates (RFC
 /// 7493 §2.1, §2.2) and excessive nesting. `text` must be syntactically valid JSON.

@@ -13,6 +13,7 @@ use pubsub_core::backup::{
     ProgressPage, TransactionPage, WITH_KEYS_HEADER,
 };
 use pubsub_core::ids::Offset;
+use pubsub_core::limits::PROGRESS_ELEMENTS_MAX;
 use pubsub_core::mirror::wire::{METADATA_VERSION_HEADER, Part};
 use pubsub_core::wire::client::{BATCH_MEDIA_TYPE, HIGH_WATERMARK_HEADER, LOG_END_HEADER};
 use pubsub_core::wire::error::Problem;
@@ -190,7 +191,10 @@ pub(crate) async fn import_progress(
     query.finish()?;
 
     let staging = transfer.map(|transfer| (Part { transfer, index }, count));
-    backup::progress::import(&app, &call.cx, &name, staging, || call.json()).await?;
+    backup::progress::import(&app, &call.cx, &name, staging, || {
+        call.json_up_to(PROGRESS_ELEMENTS_MAX)
+    })
+    .await?;
     Ok(Json(json!({"status": "ok"})))
 }
 

@@ -9,6 +9,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::response::Response;
 use pubsub_core::backup::WITH_KEYS_HEADER;
+use pubsub_core::limits::PROGRESS_ELEMENTS_MAX;
 use pubsub_core::mirror::wire::{Export, FRAMED_MEDIA_TYPE, Imported, StateChanges};
 use serde_json::{Value, json};
 
@@ -62,7 +63,7 @@ pub(crate) async fn replace_mirror_state(
     call: Whole,
 ) -> ServiceResult<Json<Value>> {
     call.query().finish()?;
-    let request: StateChanges = call.json()?;
+    let request: StateChanges = call.json_up_to(PROGRESS_ELEMENTS_MAX)?;
     mirror::state::apply(&app, &call.cx, request).await?;
     Ok(Json(json!({"status": "ok"})))
 }

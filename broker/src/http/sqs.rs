@@ -28,6 +28,7 @@ use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use fault::{Fault, Kind, Outcome};
 use http::{HeaderMap, Method, header};
+use pubsub_core::record::exceeds_json_elements;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use signature::Signature;
@@ -36,6 +37,8 @@ use std::ops::RangeInclusive;
 const TARGET_HEADER: &str = "x-amz-target";
 const TARGET_PREFIX: &str = "AmazonSQS.";
 const MEDIA_TYPE: &str = "application/x-amz-json-1.0";
+/// No request within the limits of SQS has a fifth as many.
+const ELEMENTS_MAX: usize = 10_000;
 
 /// The targets of the served actions. They name the requests in metrics.
 const TARGETS: [&str; 21] = [
@@ -169,6 +172,7 @@ impl SqsCall<'_> {
             [] => b"{}",
             body => body,
         };
+        check_elements(body)?;
         if let Ok(input) = serde_json::from_slice(body) {
             return Ok(input);
         }
@@ -184,6 +188,15 @@ impl SqsCall<'_> {
         let (account, topic) = self.topic_at(required("QueueUrl", url)?)?;
         Ok((account, sqs::find(self.app, self.cx(), &topic).await?))
     }
+}
+
+/// Refuses JSON that would take too much memory to decode.
+fn check_elements(text: &[u8]) -> Outcome<()> {
+    if exceeds_json_elements(text, ELEMENTS_MAX) {
+        let message = format!("the request has more than {ELEMENTS_MAX} elements and names");
+        return Err(Kind::InvalidParameterValue.because(message));
+    }
+    Ok(())
 }
 
 fn respond(output: &impl Serialize) -> Outcome<Response> {

@@ -199,6 +199,10 @@ async fn permit(service: &Service, cx: &Context, change: &Change) -> ServiceResu
         return Ok(());
     };
     control::check_schema_size(&schema).map_err(|refused| refusal(&refused))?;
+    // A restore or a mirror copies a stored schema, which an older release may have accepted.
+    if matches!(change, Change::Mirror { .. }) {
+        return Ok(());
+    }
     Box::pin(check_schema(service, &schema)).await
 }
 
@@ -592,11 +596,7 @@ fn validate(change: &Change) -> ServiceResult<()> {
 
     match &**change {
         TopicChange::Create { request, .. } => check_creation(request)?,
-        TopicChange::Alter { settings, .. } => check_bounds(
-            settings.partitions,
-            settings.replication_factor,
-            settings.min_isr,
-        )?,
+        TopicChange::Alter { settings, .. } => check_alteration(settings)?,
         TopicChange::Elect { .. } | TopicChange::Unpin => return Ok(()),
         _ => {}
     }
@@ -791,11 +791,28 @@ pub(crate) fn changeable(name: String, place: &str) -> ServiceResult<TopicName> 
 }
 
 pub(crate) fn check_creation(request: &TopicCreation) -> ServiceResult<()> {
+    check_owner_size(request.owner.as_ref())?;
     check_bounds(
         request.partitions,
         request.replication_factor,
         request.min_isr,
     )
+}
+
+/// Like [`check_creation`], for a change of settings.
+pub(in crate::service) fn check_alteration(settings: &TopicPatch) -> ServiceResult<()> {
+    check_owner_size(settings.owner.as_ref().and_then(Option::as_ref))?;
+    check_bounds(
+        settings.partitions,
+        settings.replication_factor,
+        settings.min_isr,
+    )
+}
+
+/// The controller checks this too, but by then the settings have been copied several times.
+fn check_owner_size(owner: Option<&serde_json::Value>) -> ServiceResult<()> {
+    let checked = owner.map_or(Ok(()), control::check_owner_size);
+    checked.map_err(|refused| refusal(&refused))
 }
 
 fn check_bounds(

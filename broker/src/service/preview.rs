@@ -9,6 +9,7 @@ mod settings;
 mod topics;
 
 use crate::service::Service;
+use crate::service::admin::check_alteration;
 use crate::service::admin::purge::Bounds;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
@@ -71,7 +72,7 @@ pub(crate) async fn preview(
     owner_uid: Option<&str>,
 ) -> ServiceResult<Preview> {
     let survey = Survey::new(service, cx, owner_uid, None);
-    Ok(Box::pin(survey.run(proposal)).await?.0)
+    Ok(Box::pin(survey.run(&proposal)).await?.0)
 }
 
 /// Returns the plan that does what a preview has shown.
@@ -85,7 +86,7 @@ pub(crate) async fn confirm(
     owner_uid: Option<&str>,
 ) -> ServiceResult<Plan> {
     let survey = Survey::new(service, cx, owner_uid, Some(shown));
-    let (now, plan) = Box::pin(survey.run(shown.proposal.clone())).await?;
+    let (now, plan) = Box::pin(survey.run(&shown.proposal)).await?;
     if is_confirmed(shown, &now) {
         return Ok(plan);
     }
@@ -121,7 +122,10 @@ impl<'a> Survey<'a> {
         }
     }
 
-    async fn run(&self, proposal: Proposal) -> ServiceResult<(Preview, Plan)> {
+    async fn run(&self, proposal: &Proposal) -> ServiceResult<(Preview, Plan)> {
+        if let Proposal::AlterTopic { settings, .. } = proposal {
+            check_alteration(settings)?;
+        }
         let (topics, plan) = match proposal.clone() {
             Proposal::Purge { topic, records } => self.purge(&topic, records).await?,
             Proposal::DeleteTopic { topic } => self.delete_topic(&topic).await?,
@@ -151,7 +155,7 @@ impl<'a> Survey<'a> {
             }
         };
 
-        let mut preview = Preview::new(proposal, self.at_ms, topics);
+        let mut preview = Preview::new(proposal.clone(), self.at_ms, topics);
         preview.summary = preview.topics.iter().flat_map(sentences).collect();
         Ok((preview, plan))
     }

@@ -542,9 +542,11 @@ pub(super) fn check_config(image: &Image, config: &StoredConfig) -> Result<(), R
     check_key_index(image, config)?;
     check_values(image, config)?;
 
-    let Some(owner) = &config.owner else {
-        return Ok(());
-    };
+    config.owner.as_ref().map_or(Ok(()), check_owner_size)
+}
+
+/// Rejects an `owner` that is too large to be stored with its topic.
+pub fn check_owner_size(owner: &serde_json::Value) -> Result<(), Refusal> {
     if owner.to_string().len() > OWNER_BYTES_MAX || depth(owner) > OWNER_DEPTH_MAX {
         return Err(invalid(format!(
             "owner may have at most {OWNER_BYTES_MAX} bytes of JSON, nested at most {OWNER_DEPTH_MAX} deep"

@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used)]
 mod decoders;
+mod layouts;
 
 use super::codec::Writer;
 use super::*;

@@ -1,7 +1,8 @@
 //! The cost of readers to a broker: memory while they do not read their responses, and disk reads
-//! while they lag.
+//! while they lag. Also the cost of the largest requests.
 
 mod lagging;
+mod requests;
 mod slow_readers;
 
 use bytes::Bytes;

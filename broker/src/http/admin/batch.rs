@@ -2,18 +2,21 @@
 
 use super::create::created;
 use super::{Admin, answer};
-use crate::http::serve::json::{AtMost, read_value};
+use crate::http::serve::json::{AtMost, check_elements, read_value};
 use crate::http::serve::{App, Whole};
 use crate::service::admin::{change_all, check_creation, creation};
 use crate::service::error::{ServiceError, ServiceResult, refusal};
 use axum::extract::State;
 use axum::response::Response;
 use pubsub_core::control::Refusal;
-use pubsub_core::limits::{BATCH_PARTITIONS_MAX, TOPICS_BATCH_MAX};
+use pubsub_core::limits::{BATCH_PARTITIONS_MAX, JSON_ELEMENTS_MAX, TOPICS_BATCH_MAX};
 use pubsub_core::wire::admin::{TopicCreation, TopicCreations, TopicResult, TopicsCreated};
 use pubsub_core::wire::error::Problem;
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::value::RawValue;
+
+/// The topics are decoded one at a time, and keep their schemas as text.
+const BATCH_ELEMENTS_MAX: usize = 5 * JSON_ELEMENTS_MAX;
 
 /// One of the topics to create. `given` is the topic's name as the client sent it. `wanted` is the
 /// parsed creation request for that topic, or the error if the request is invalid.
@@ -27,7 +30,7 @@ struct Item {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Items {
-    topics: AtMost<Value, TOPICS_BATCH_MAX>,
+    topics: AtMost<Box<RawValue>, TOPICS_BATCH_MAX>,
 }
 
 /// Creates several topics. Valid ones are committed together, and each invalid one is rejected individually.
@@ -52,7 +55,7 @@ pub(crate) async fn create_many(State(app): State<App>, whole: Whole) -> Service
         },
         take,
     ) = Admin::with(app, whole, |query| query.flag("take_ownership"))?;
-    let items = items(whole.json()?)?.into_iter();
+    let items = items(whole.json_up_to(BATCH_ELEMENTS_MAX)?)?.into_iter();
     let change = |request| creation(request, None, take, "body");
     let items: Vec<_> = items
         .map(|item| (item.given, item.wanted.and_then(change)))
@@ -102,7 +105,7 @@ fn items(body: Items) -> ServiceResult<Vec<Item>> {
     }
     let items: Vec<_> = (0..)
         .zip(topics)
-        .map(|(index, value)| item(index, value))
+        .map(|(index, text)| item(index, text.get()))
         .collect();
     let partitions = |item: &Item| {
         item.wanted
@@ -119,15 +122,16 @@ fn items(body: Items) -> ServiceResult<Vec<Item>> {
     Ok(items)
 }
 
-fn item(index: u32, value: Value) -> Item {
-    let given = value
-        .get("name")
-        .and_then(Value::as_str)
-        .unwrap_or_default()
-        .to_owned();
-    let place = index.to_string();
+fn item(index: u32, text: &str) -> Item {
+    #[derive(Default, Deserialize)]
+    struct Named {
+        name: String,
+    }
+    let Named { name: given } = serde_json::from_str(text).unwrap_or_default();
+    let place = ["body", "topics", &index.to_string()];
     let read = || {
-        let request: TopicCreation = read_value(value, &["body", "topics", &place])?;
+        check_elements(text.as_bytes(), JSON_ELEMENTS_MAX, &place)?;
+        let request = read_value(&mut serde_json::Deserializer::from_str(text), &place)?;
         check_creation(&request)?;
         Ok(request)
     };
@@ -151,10 +155,8 @@ mod tests {
             json!({"name": "b", "rf": 99}),
             json!({}),
         ];
-        let items = items(Items {
-            topics: AtMost(topics),
-        })
-        .unwrap();
+        let body = json!({"topics": topics}).to_string();
+        let items = items(serde_json::from_str(&body).unwrap()).unwrap();
         let good: Vec<_> = items.iter().map(|item| item.wanted.is_ok()).collect();
         assert_eq!(good, [true, false, false, false]);
         assert_eq!(items[2].given, "b");

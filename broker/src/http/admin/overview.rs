@@ -95,7 +95,7 @@ pub(crate) struct BrokerFault {
     /// The broker; for a link, the end with the lower id.
     #[schema(value_type = u32)]
     broker: BrokerId,
-    /// `disk_stalled`, `disk_slow`, `disk_full`, `corrupt_data`, `cpu_starved`, `network_slow`, `connection_limit`, `unreachable` or `link_down`.
+    /// `disk_stalled`, `disk_slow`, `disk_failing`, `disk_full`, `corrupt_data`, `cpu_starved`, `network_slow`, `connection_limit`, `unreachable` or `link_down`.
     cause: &'static str,
     /// For `link_down`, the other end.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -12,9 +12,13 @@ use crate::service::preview::{self, Plan};
 use crate::service::queue::settings::configure;
 use axum::Json;
 use axum::response::{IntoResponse, Response};
+use pubsub_core::limits::{JSON_ELEMENTS_MAX, REPLAY_RANGES_MAX};
 use pubsub_core::wire::delayed::DelayedCancelled;
 use pubsub_core::wire::error::Problem;
 use pubsub_core::wire::preview::{Preview, Proposal};
+
+/// A preview repeats its proposal. A replay adds ranges of four elements each.
+const PREVIEW_ELEMENTS_MAX: usize = JSON_ELEMENTS_MAX + 4 * REPLAY_RANGES_MAX;
 
 /// Shows what an operation would delete, skip or repeat.
 ///
@@ -46,7 +50,7 @@ pub(crate) async fn preview(admin: Admin) -> ServiceResult<Json<Preview>> {
     )
 )]
 pub(crate) async fn confirm(admin: Admin) -> ServiceResult<Response> {
-    let shown: Preview = admin.whole.json()?;
+    let shown: Preview = admin.whole.json_up_to(PREVIEW_ELEMENTS_MAX)?;
     let (app, cx) = (&admin.app, &admin.whole.cx);
     let plan = preview::confirm(app, cx, &shown, admin.owner_uid.as_deref()).await?;
 

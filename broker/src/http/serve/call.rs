@@ -3,7 +3,7 @@
 
 use crate::auth::Principal;
 use crate::http::serve::encoding::decoded;
-use crate::http::serve::json::{json_fault, read_value};
+use crate::http::serve::json::{check_elements, json_fault, read_value};
 use crate::http::serve::query::Query;
 use crate::service::Service;
 use crate::service::context::Context;
@@ -17,7 +17,7 @@ use http::header::AsHeaderName;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Uri, header};
 use http_body_util::BodyExt;
-use pubsub_core::limits::{BODY_BYTES_MAX, BODY_DISCARDED_MAX, BODY_TIMEOUT_MS};
+use pubsub_core::limits::{BODY_BYTES_MAX, BODY_DISCARDED_MAX, BODY_TIMEOUT_MS, JSON_ELEMENTS_MAX};
 use pubsub_core::wire::error::ProblemCode;
 use pubsub_core::wire::formats::Formats;
 use serde::de::DeserializeOwned;
@@ -213,7 +213,13 @@ impl Whole {
     /// # Errors
     /// 422 with the location of the error.
     pub(crate) fn json<T: DeserializeOwned>(&self) -> ServiceResult<T> {
+        self.json_up_to(JSON_ELEMENTS_MAX)
+    }
+
+    /// Like [`Self::json`], with another limit on the number of elements.
+    pub(crate) fn json_up_to<T: DeserializeOwned>(&self, elements_max: usize) -> ServiceResult<T> {
         let body = without_mark(&self.body);
+        check_elements(body, elements_max, &["body"])?;
         if body
             .iter()
             .find(|byte| !byte.is_ascii_whitespace())

@@ -2,6 +2,7 @@
 
 use crate::http::serve::names::not_known;
 use crate::service::error::{ServiceError, ServiceResult, UNKNOWN_FIELD};
+use pubsub_core::record::exceeds_json_elements;
 use serde::Deserialize;
 use serde::de::{Deserializer, Error, SeqAccess, Visitor};
 use serde_path_to_error::Segment;
@@ -10,6 +11,12 @@ use std::marker::PhantomData;
 
 /// A list of at most `MOST` items. Parsing stops at the first item over the limit.
 pub(crate) struct AtMost<T, const MOST: usize>(pub(crate) Vec<T>);
+
+impl<T, const MOST: usize> Default for AtMost<T, MOST> {
+    fn default() -> Self {
+        Self(Vec::new())
+    }
+}
 
 impl<'de, T: Deserialize<'de>, const MOST: usize> Deserialize<'de> for AtMost<T, MOST> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
@@ -39,6 +46,15 @@ impl<'de, T: Deserialize<'de>, const MOST: usize> Visitor<'de> for AtMostVisitor
         }
         Ok(AtMost(items))
     }
+}
+
+/// Refuses JSON that would take too much memory to decode. `at` is its location in the request.
+pub(crate) fn check_elements(text: &[u8], most: usize, at: &[&str]) -> ServiceResult<()> {
+    if exceeds_json_elements(text, most) {
+        let msg = format!("at most {most} elements and names are allowed: send fewer per request");
+        return Err(ServiceError::field("too_long", at, msg));
+    }
+    Ok(())
 }
 
 /// Converts a `serde_json` error into a validation error with its location.

@@ -45,6 +45,7 @@ impl SqsCall<'_> {
             return Ok(());
         }
 
+        super::check_elements(text.as_bytes())?;
         let invalid = |why: String| invalid("RedrivePolicy", &why);
         let policy: RedrivePolicy =
             serde_json::from_str(text).map_err(|it| invalid(it.to_string()))?;
@@ -89,6 +90,7 @@ impl SqsCall<'_> {
             return Ok(None);
         }
 
+        super::check_elements(text.as_bytes())?;
         let invalid = |why: String| invalid("RedriveAllowPolicy", &why);
         let policy: RedriveAllowPolicy =
             serde_json::from_str(text).map_err(|it| invalid(it.to_string()))?;

@@ -1,82 +1,12 @@
 //! Tests every decoder at every advertised version, with valid, duplicated, mutated and random
-//! requests. The matches in `layout` and `decode` are exhaustive, so an API without a layout or a
+//! requests. The matches in `layouts` and `decode` are exhaustive, so an API without a layout or a
 //! decoder does not compile.
 
 use super::super::codec::{Malformed, Reader, Writer};
 use super::super::{Api, Head, admin, cluster, groups, requests, topic_partitions, transactions};
+use super::layouts::Shape;
 use proptest::prelude::*;
 use std::fmt::Debug;
-
-/// Returns the layout of a request's fields. `field:3-5` means that the field exists in versions 3
-/// to 5. `[ … ]` is an array of structures. `names` is an array of strings, `indices` an array of
-/// `i32`, and `numbers` an array of `i64`.
-fn layout(api: Api) -> &'static str {
-    match api {
-        Api::Produce => "name i16 i32 [ name:0-12 uuid:13- [ i32 bytes ] ]",
-        Api::Fetch => {
-            "i32:0-14 i32 i32 i32 i8 i64:7- [ name:0-12 uuid:13- [ i32 i32:9- i64 i32:12- i64:5- i32 ] ] [:7- name:0-12 uuid:13- indices ] name:11-"
-        }
-        Api::ListOffsets => "i32 i8:2- [ name [ i32 i32:4- i64 ] ] i32:10-",
-        Api::Metadata => "[ uuid:10- name ] i8:4- i8:8-10 i8:8-",
-        Api::OffsetCommit => "name i32 name name:7- i64:2-4 [ name [ i32 i64 i32:6- name ] ]",
-        Api::OffsetFetch => {
-            "name:0-7 [:0-7 name indices ] [:8- name name:9- i32:9- [ name indices ] ] i8:7-"
-        }
-        Api::FindCoordinator => "name:0-3 i8:1- names:4-",
-        Api::JoinGroup => "name i32 i32:1- name name:5- consumer [ name subscription ] name:8-",
-        Api::Heartbeat => "name i32 name name:3-",
-        Api::LeaveGroup => "name name:0-2 [:3- name name name:5- ]",
-        Api::SyncGroup => "name i32 name name:3- consumer:5- name:5- [ name bytes ]",
-        Api::DescribeGroups => "names i8:3-",
-        Api::ListGroups => "names:4- names:5-",
-        Api::CreateTopics => "[ name i32 i16 [ i32 indices ] [ name name ] ] i32 i8",
-        Api::DeleteTopics => "names:0-5 [:6- name uuid ] i32",
-        Api::DescribeConfigs => "[ i8 name names ] i8 i8:3-",
-        Api::DescribeLogDirs | Api::DescribeProducers => "[ name indices ]",
-        Api::ApiVersions => "name:3- name:3-",
-        Api::InitProducerId => "name i32 i64:3- i16:3-",
-        Api::OffsetForLeaderEpoch => "i32:3- [ name [ i32 i32 i32 ] ]",
-        Api::SaslHandshake => "name",
-        Api::SaslAuthenticate => "bytes",
-        Api::CreatePartitions => "[ name i32 [ indices ] ] i32 i8",
-        Api::DeleteRecords => "[ name [ i32 i64 ] ] i32",
-        Api::ElectLeaders => "i8:1- [ name indices ] i32",
-        Api::AlterPartitionReassignments => "i32 [ name [ i32 indices ] ]",
-        Api::ListPartitionReassignments => "i32 [ name indices ]",
-        Api::DescribeCluster => "i8 i8:1- i8:2-",
-        Api::DescribeAcls => "i8 name i8 name name i8 i8",
-        Api::CreateAcls | Api::DeleteAcls => "[ i8 name i8 name name i8 i8 ]",
-        Api::ListConfigResources => "bytes:1-",
-        Api::DescribeTopicPartitions => "[ name ] i32 i8 name i32",
-        Api::DescribeClientQuotas => "[ name i8 name ] i8",
-        Api::DescribeUserScramCredentials => "[ name ]",
-        Api::AlterUserScramCredentials => "[ name i8 ] [ name i8 i32 bytes bytes ]",
-        Api::AlterConfigs => "[ i8 name [ name name ] ] i8",
-        Api::IncrementalAlterConfigs => "[ i8 name [ name i8 name ] ] i8",
-        Api::DeleteGroups | Api::DescribeTransactions => "names",
-        Api::OffsetDelete => "name [ name [ i32 ] ]",
-        Api::ConsumerGroupHeartbeat => {
-            "name name i32 name name i32 names name:1- name [ uuid indices ]"
-        }
-        Api::ConsumerGroupDescribe | Api::ShareGroupDescribe => "names i8",
-        Api::ShareGroupHeartbeat => "name name i32 name names",
-        Api::ShareFetch => {
-            "name name i32 i32 i32 i32 i32 i32 i8:2- i8:2- [ uuid [ i32 [ i64 i64 bytes ] ] ] [ uuid indices ]"
-        }
-        Api::ShareAcknowledge => "name name i32 i8:2- [ uuid [ i32 [ i64 i64 bytes ] ] ]",
-        Api::DescribeShareGroupOffsets => "[ name [ name indices ] ]",
-        Api::AlterShareGroupOffsets => "name [ name [ i32 i64 ] ]",
-        Api::DeleteShareGroupOffsets => "name [ name ]",
-        Api::AddPartitionsToTxn => "name i64 i16 [ name indices ]",
-        Api::AddOffsetsToTxn => "name i64 i16 name",
-        Api::EndTxn => "name i64 i16 i8",
-        Api::WriteTxnMarkers => "[ i64 i16 i8 [ name indices ] i32 ]",
-        Api::TxnOffsetCommit => {
-            "name name i64 i16 i32:3- name:3- name:3- [ name [ i32 i64 i32:2- name ] ]"
-        }
-        Api::ListTransactions => "names numbers i64:1- name:2-",
-    }
-}
 
 /// Decodes a request as the broker does, and returns the decoded data as text.
 fn decode(api: Api, from: &mut Reader<'_>, v: i16) -> Result<String, Malformed> {
@@ -177,57 +107,6 @@ fn decode(api: Api, from: &mut Reader<'_>, v: i16) -> Result<String, Malformed> 
     }
 }
 
-/// Encodes the layout's `fields` up to the end of the current structure. If `to` is `None`, the
-/// fields are skipped instead. Every array is written with `times` identical elements.
-fn write(
-    mut to: Option<&mut Writer>,
-    fields: &mut std::str::Split<'_, char>,
-    v: i16,
-    times: usize,
-) {
-    while let Some(field) = fields.next().filter(|field| *field != "]") {
-        let (kind, versions) = field.split_once(':').unwrap_or((field, "0-"));
-        let (first, last) = versions.split_once('-').unwrap();
-        let exists = (first.parse().unwrap()..=last.parse().unwrap_or(i16::MAX)).contains(&v);
-        let elements = vec![(); times];
-        if let Some(to) = to.as_deref_mut().filter(|_| exists) {
-            match kind {
-                "i8" => to.i8(0),
-                "i16" => to.i16(1),
-                "i32" => to.i32(1),
-                "i64" => to.i64(1),
-                "uuid" => to.uuid(uuid::Uuid::nil()),
-                "name" => to.string("orders"),
-                "consumer" => to.string("consumer"),
-                "bytes" => to.bytes(&["\0user\0orders".into()]),
-                "names" => to.list(&elements, |to, ()| _ = to.string("orders")),
-                "indices" => to.list(&elements, |to, ()| _ = to.i32(1)),
-                "numbers" => to.list(&elements, |to, ()| _ = to.i64(1)),
-                "[" => to.list(&elements, |to, ()| {
-                    write(Some(to), &mut fields.clone(), v, times)
-                }),
-                "subscription" => {
-                    let mut inner = Writer::bare();
-                    write(
-                        Some(&mut inner),
-                        &mut "i16 names bytes [ name indices ]".split(' '),
-                        v,
-                        times,
-                    );
-                    to.bytes(&[inner.into_bytes()])
-                }
-                other => panic!("unknown field {other}"),
-            };
-        }
-        if kind == "[" {
-            write(None, fields, v, times);
-        }
-    }
-    if let Some(to) = to {
-        to.tags();
-    }
-}
-
 /// Returns one encoded request, with its header, for every API and version. Every array in a
 /// request has `times` identical elements.
 fn all_requests(times: usize) -> Vec<(Api, i16, Vec<u8>)> {
@@ -235,7 +114,12 @@ fn all_requests(times: usize) -> Vec<(Api, i16, Vec<u8>)> {
         let mut head = Writer::bare();
         let mut body = Writer::answer(0, flexible, flexible);
         head.i16(api as i16).i16(v).i32(7).string("");
-        write(Some(&mut body), &mut layout(api).split(' '), v, times);
+        let shape = Shape {
+            version: v,
+            length: &|_| times,
+            is_distinct: false,
+        };
+        shape.write(&mut body, api);
         (
             api,
             v,

@@ -7,7 +7,7 @@ use crate::service::context::{Context, SYSTEM};
 use crate::service::delayed::cancel_or_await_delayed;
 use crate::service::error::ServiceResult;
 use crate::service::groups::{self, coordinator::coordinator_deadline};
-use crate::service::queue::redrive::holds;
+use crate::service::queue::redrive::holds::{self, Holds};
 use crate::service::read::offsets::ends_of;
 use crate::service::{Service, admin};
 use pubsub_core::control::Extras;
@@ -31,7 +31,8 @@ pub(crate) async fn purge(service: &Service, cx: &Context, name: &str) -> Servic
 
     let ends = skip_messages(service, cx, &queue).await?;
     if queue.owns_topic() {
-        purge_records(service, cx, &queue, &ends).await?;
+        let holds = holds::of(service, queue.topic.id).await?;
+        purge_records(service, cx, &queue, &ends, &holds).await?;
     }
     Ok(())
 }
@@ -60,8 +61,8 @@ async fn purge_records(
     cx: &Context,
     queue: &Queue,
     ends: &[Offset],
+    holds: &Holds,
 ) -> ServiceResult<()> {
-    let holds = holds::of(service, queue.topic.id).await?;
     for (partition, end) in (0..).zip(ends) {
         let mut request = PurgeRequest::default();
         request.partition = Some(partition);
@@ -113,8 +114,9 @@ pub(crate) async fn finish(service: &Service, queue: &Queue) -> ServiceResult<()
         return Ok(());
     }
     let ends = queue.sqs().deleted_before.as_deref().unwrap_or_default();
-    if holds::of(service, queue.topic.id).await?.is_empty() {
-        purge_records(service, &SYSTEM, queue, ends).await?;
+    let holds = holds::of(service, queue.topic.id).await?;
+    if holds.is_empty() {
+        purge_records(service, &SYSTEM, queue, ends, &holds).await?;
         delete_topic(service, &SYSTEM, queue, true).await?;
     }
     Ok(())
