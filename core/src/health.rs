@@ -74,6 +74,8 @@ pub struct Observation {
     pub unfinished_ms: u64,
     /// The volume is below its free-space threshold.
     pub disk_full: bool,
+    /// Records are refused because writes fail, whatever the error.
+    pub cannot_write: bool,
     /// Corrupt data has been detected and is not repaired yet.
     pub corrupt: bool,
     /// The size of the files that remain of corrupt volumes.
@@ -285,6 +287,7 @@ impl Monitor {
         let Observation {
             unfinished_ms,
             disk_full,
+            cannot_write,
             corrupt,
             quarantined_bytes,
             full_pools,
@@ -311,6 +314,7 @@ impl Monitor {
             round_trip: self.round_trips.delay(),
             unfinished_ms,
             disk_full,
+            cannot_write,
             corrupt,
             quarantined_bytes,
             full_pools,
@@ -338,10 +342,11 @@ impl Monitor {
                     .filter(|(_, holds)| *holds)
                     .map(|(cause, _)| Fault { broker, cause }),
             );
-            handicaps.extend(
-                self.slowness(broker, report)
-                    .map(|cause| Fault { broker, cause }),
-            );
+            // A full disk moves leaderships by itself, and its replicas still store group state.
+            let is_failing = report.cannot_write && !report.disk_full;
+            let cause = is_failing.then_some(Cause::DiskFailing);
+            let cause = cause.or_else(|| self.slowness(broker, report));
+            handicaps.extend(cause.map(|cause| Fault { broker, cause }));
         }
         let slow: BTreeSet<_> = handicaps.iter().map(|fault| fault.broker).collect();
 

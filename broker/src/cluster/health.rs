@@ -181,6 +181,7 @@ impl HealthTask {
                 .risks
                 .disk_full
                 .contains(&self.parts.me),
+            cannot_write: self.parts.store.is_backlogged(),
             corrupt: !self.parts.store.corruption().partitions().is_empty(),
             quarantined_bytes: self.parts.store.quarantined_bytes(),
             full_pools: self.parts.metrics.pools.nearly_full(),

@@ -15,7 +15,7 @@ pub struct Assessment {
     pub quarantined_bytes: BTreeMap<BrokerId, u64>,
     /// The pools that are nearly full on any broker, with their highest usage in percent.
     pub full_pools: BTreeMap<String, u64>,
-    /// Brokers that are, or recently were, far slower than their peers. Such a broker remains a
+    /// Brokers that cannot write or are far slower than their peers, now or recently. Such a broker remains a
     /// partition's leader or ISR member only if the partition cannot do without it.
     pub impaired: BTreeSet<BrokerId>,
     /// For each broker, the number of its links to live brokers that are down or recently were.
@@ -122,6 +122,8 @@ pub enum Cause {
     DiskStalled,
     /// The broker's syncs take far longer than those of its peers, or it has none and they are slow.
     DiskSlow,
+    /// The broker's writes fail, for any reason but a lack of space.
+    DiskFailing,
     /// The broker's volume is below its free-space threshold.
     DiskFull,
     /// The broker holds corrupt data that is not repaired yet.
@@ -144,6 +146,7 @@ impl Cause {
         match self {
             Self::DiskStalled => "disk_stalled",
             Self::DiskSlow => "disk_slow",
+            Self::DiskFailing => "disk_failing",
             Self::DiskFull => "disk_full",
             Self::CorruptData => "corrupt_data",
             Self::CpuStarved => "cpu_starved",
@@ -157,7 +160,11 @@ impl Cause {
     fn is_slowness(self) -> bool {
         matches!(
             self,
-            Self::DiskStalled | Self::DiskSlow | Self::CpuStarved | Self::NetworkSlow
+            Self::DiskStalled
+                | Self::DiskSlow
+                | Self::DiskFailing
+                | Self::CpuStarved
+                | Self::NetworkSlow
         )
     }
 
@@ -187,6 +194,10 @@ impl fmt::Display for Fault {
             Cause::DiskSlow => {
                 write!(f, "the disk of broker {id} is far slower than it should be")
             }
+            Cause::DiskFailing => write!(
+                f,
+                "broker {id} cannot write to its disk, so it accepts no records; its log has the error"
+            ),
             Cause::DiskFull => write!(f, "the disk of broker {id} is full"),
             Cause::CorruptData => {
                 write!(

@@ -21,6 +21,8 @@ pub struct Report {
     /// How long a pending disk write has made no progress, in milliseconds.
     pub(super) unfinished_ms: u64,
     pub(super) disk_full: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) cannot_write: bool,
     pub(super) corrupt: bool,
     #[serde(default)]
     pub(super) quarantined_bytes: u64,

@@ -77,6 +77,8 @@ pub struct Failure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FileCall {
     Open,
+    /// The creation of a file, which fails as if no inode were free.
+    Create,
     Read,
     /// A write, a truncation or the punching of a hole.
     Write,

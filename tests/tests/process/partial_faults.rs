@@ -6,8 +6,9 @@ use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::process::binary;
 use pubsub_tests::cluster::shared::alone;
 use pubsub_tests::cluster::topic::Topic;
-use pubsub_tests::cluster::{Cluster, Settings, ids_of};
-use pubsub_tests::http::Http;
+use pubsub_tests::cluster::{Cluster, SMALL_SEGMENTS, Settings, ids_of};
+use pubsub_tests::http::{Content, Http, items};
+use pubsub_tests::simulation::{self, DiskCommand, Failure, FileCall};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -247,4 +248,40 @@ async fn a_controller_is_elected_while_every_sync_is_slow() {
         json!([{"broker": controller, "cause": "unreachable"}]),
     )
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_cannot_create_files_hands_over_and_health_names_it() {
+    if !simulation::is_active() {
+        return;
+    }
+    let settings = Settings {
+        environment: vec![(SMALL_SEGMENTS.0.to_owned(), "32768".to_owned())],
+        ..Settings::default()
+    };
+    let (cluster, topic, leader, witness) = start(settings).await;
+    let machine = cluster.place(leader).machine();
+    simulation::disk(machine, DiskCommand::Mount(cluster.place(leader).data));
+    let failure = Failure {
+        call: FileCall::Create,
+        skip: 0,
+        count: u32::MAX,
+    };
+    simulation::disk(machine, DiskCommand::Fail(Some(failure)));
+
+    let record = Content::json(json!({"value": "x".repeat(2_000)}).to_string());
+    let health = format!("{}/healthz/cluster", cluster.url(witness));
+    let is_named = |it: &Value| it["broker"] == leader && it["cause"] == "disk_failing";
+    eventually("another broker accepts records", TIMEOUT, async || {
+        let response = topic.post(witness, "", record.clone()).await?;
+        let found = Http::new().get(&health).await?.json();
+        ensure!(items(&found["faults"]).iter().any(is_named), "{found}");
+        ensure!(response.status == 200, "{response}");
+        Ok(())
+    })
+    .await;
+    assert_ne!(topic.leader_among(&[witness]).await, leader);
+
+    simulation::disk(machine, DiskCommand::Fail(None));
+    topic.wait_isr(witness, &[1, 2, 3]).await;
 }

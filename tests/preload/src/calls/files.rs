@@ -42,6 +42,9 @@ unsafe fn open(name: *const c_char, flags: c_int, mode: u32) -> Outcome<c_int> {
 
     with_disk(|disk| disk.attempt(FileCall::Open))?;
     let is_new = flags & libc::O_CREAT != 0 && !path.exists();
+    if is_new {
+        with_disk(|disk| disk.attempt(FileCall::Create)).map_err(|_| libc::ENOSPC)?;
+    }
     let fd = checked(real::open64(name, flags & !libc::O_TRUNC, mode))?;
     with(|world| world.process().volume_files.insert(fd));
 
