@@ -164,6 +164,7 @@ pub(crate) struct ControlTask {
     /// The initial voters that a new cluster was still waiting for at the last check.
     missing_founders: Vec<BrokerId>,
     bootstrap_obstacle: Option<BootstrapObstacle>,
+    old_copies: Vec<BrokerId>,
     heard: BTreeMap<BrokerId, (u64, Instant)>,
     replies: BTreeMap<Ticket, oneshot::Sender<Result<CommittedChange, Refusal>>>,
     stopping: Option<oneshot::Sender<()>>,
@@ -227,6 +228,7 @@ pub(crate) fn task(parts: ControlParts) -> (ControlTask, ControlHandle) {
         gossip_due: parts.started,
         missing_founders: Vec::new(),
         bootstrap_obstacle: None,
+        old_copies: Vec::new(),
         heard: BTreeMap::new(),
         replies: BTreeMap::new(),
         stopping: None,
@@ -467,8 +469,8 @@ impl ControlTask {
         }
     }
 
-    /// Logs which initial voters a new cluster is waiting for. Nothing works until all of them have
-    /// connected.
+    /// Logs what keeps a cluster from electing its first controller, such as the initial voters that
+    /// a new one is waiting for.
     fn tell_of_founders(&mut self) {
         if self.parts.started.elapsed() < FOUNDERS_TOLD_AFTER {
             return;
@@ -480,6 +482,17 @@ impl ControlTask {
             );
         }
         self.bootstrap_obstacle = obstacle;
+
+        let old_copies = self.parts.machine.old_copies_without_controller();
+        if old_copies != self.old_copies && !old_copies.is_empty() {
+            let ids: Vec<_> = old_copies.iter().map(ToString::to_string).collect();
+            tracing::warn!(
+                "there is no controller, and the volume of broker {} is an old copy, which has no vote. \
+                 If most voters run on old copies, run `pubsub cluster recover`",
+                ids.join(", ")
+            );
+        }
+        self.old_copies = old_copies;
 
         let missing = self.parts.machine.awaited_founders();
         if missing == self.missing_founders {

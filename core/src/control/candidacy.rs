@@ -374,6 +374,10 @@ impl Control {
         let volume = expect_storage == self.hard.storage_id
             || self.config.rules.without(Weakening::AmnesiacVoter);
         let whole = self.is_whole(expect_start) && !self.is_old_copy(candidate, start);
+        self.old_copies
+            .extend((!self.is_whole(expect_start)).then_some(self.me));
+        self.old_copies
+            .extend(self.is_old_copy(candidate, start).then_some(from));
         let founding =
             genesis.is_none_or(|list| self.may_found() && Some(founders(list)) == self.genesis);
         let bound =
@@ -436,6 +440,7 @@ impl Control {
                 .is_some_and(|image| !self.is_whole(image.start_of(self.voter())))
                 && !self.config.rules.without(Weakening::OldCopiesElect);
             self.is_known_old_copy |= is_old_copy;
+            self.old_copies.extend(is_old_copy.then_some(self.me));
             if (is_old_copy || epoch > self.hard.epoch)
                 && matches!(self.election.role, Role::Claiming(_))
             {

@@ -25,6 +25,8 @@ const VERSIONS_BEHIND_MAX: u64 = 8;
 struct SessionReview {
     timed_out: BTreeSet<BrokerId>,
     stopping: BTreeSet<BrokerId>,
+    /// Stopping brokers that give up their leaderships, but are not fenced yet.
+    lingering: BTreeSet<BrokerId>,
     /// Fenced brokers that respond again and whose metadata is recent enough for them to be
     /// unfenced.
     returned: BTreeSet<BrokerId>,
@@ -121,7 +123,8 @@ impl Control {
         let Role::Leading(leading) = &self.election.role else {
             return;
         };
-        let mut moves = policy::evacuate(draft.image(), &review.storage_failed, self.config.rules);
+        let unfit = &review.storage_failed | &review.lingering;
+        let mut moves = policy::evacuate(draft.image(), &unfit, self.config.rules);
         moves.retain(|op| !leading.handovers.is_postponed(now, draft.image(), op));
         draft.extend(moves);
     }
@@ -134,6 +137,7 @@ impl Control {
         let Role::Leading(leading) = &mut self.election.role else {
             return review;
         };
+        let (mut has_lingered, mut has_staying) = (false, false);
 
         for (id, entry) in &draft.image().brokers {
             let is_me = *id == self.me;
@@ -163,10 +167,15 @@ impl Control {
                 && session.applied.version >= entry.broker_epoch.0
                 && (!is_me || entry.run_id == self.config.run_id);
 
+            let since = session.stopping_since.unwrap_or(now);
+            session.stopping_since = session.stopping.then_some(since);
+            has_staying |= !is_fenced && is_alive && !session.stopping;
+
             if !is_fenced && !is_alive {
                 review.timed_out.insert(*id);
             } else if !is_fenced && session.stopping {
                 review.stopping.insert(*id);
+                has_lingered |= now >= since + self.timing.linger;
             } else if is_fenced && responds && !supports_level {
                 // The controller raised the cluster's feature level while this broker was down, and
                 // the broker does not support the new level.
@@ -186,6 +195,12 @@ impl Control {
             if is_fenced || session.stopping || is_degraded || !is_alive {
                 session.unfit_at = now;
             }
+        }
+
+        // Brokers that stop together must be fenced together, which keeps all of them in their ISRs.
+        // Otherwise only those that stopped last could serve after a restart.
+        if has_staying && !has_lingered && !self.config.rules.without(Weakening::FencedOneByOne) {
+            review.lingering = std::mem::take(&mut review.stopping);
         }
         review
     }

@@ -260,6 +260,15 @@ impl Control {
             && !self.config.rules.without(Weakening::OldCopyTrusted)
     }
 
+    /// Returns the voters that are known to run on old copies of their volumes, if this broker has had
+    /// no controller since its start.
+    pub fn old_copies_without_controller(&self) -> Vec<BrokerId> {
+        let old_copies = self.old_copies.iter().copied();
+        old_copies
+            .filter(|_| self.registered_as.is_none())
+            .collect()
+    }
+
     /// Accepts `from` as the controller of `epoch`. Returns whether the durable state changed and
     /// must be persisted.
     ///

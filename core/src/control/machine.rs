@@ -75,6 +75,8 @@ pub struct Control {
     /// Whether a voter has shown that this volume is an old copy. Once this process is registered,
     /// the image says so instead.
     pub(super) is_known_old_copy: bool,
+    /// The voters that an election has shown to run on an old copy of their volumes. It is only reported.
+    pub(super) old_copies: BTreeSet<BrokerId>,
     /// The last time at which `step` ran while `registered_as` was still `None`.
     pub(super) unregistered_at: Mono,
     pub(super) next_announce: Mono,
@@ -137,6 +139,7 @@ impl Control {
             last_sequence: 0,
             registered_as: None,
             is_known_old_copy: false,
+            old_copies: BTreeSet::new(),
             unregistered_at: now,
             next_announce: now,
             known: BTreeSet::new(),

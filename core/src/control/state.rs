@@ -287,6 +287,8 @@ pub(super) struct BrokerSession {
     pub(super) applied: At,
     pub(super) can_lead: bool,
     pub(super) stopping: bool,
+    /// When the controller first saw that the broker is stopping.
+    pub(super) stopping_since: Option<Mono>,
     pub(super) storage_ok: bool,
     /// The feature level that the broker has requested, because it needs a feature of that level.
     /// The controller raises the cluster's level once all brokers support the requested level.
@@ -321,6 +323,7 @@ impl BrokerSession {
             applied: At::default(),
             can_lead: false,
             stopping: false,
+            stopping_since: None,
             storage_ok: true,
             needs_level: 0,
             first_refusal: None,

@@ -47,6 +47,9 @@ pub(crate) struct Timing {
     /// How often an unregistered broker sends its registration to some of its peers while it
     /// receives no heartbeats.
     pub(crate) announce: Mono,
+    /// How long a stopping broker stays in its ISRs, in case the other brokers are stopping too. It
+    /// is longer than the controller takes to notice a crash.
+    pub(crate) linger: Mono,
     /// How long a stopping broker waits for the handover of its leaderships before it stops anyway.
     pub(crate) stop: Mono,
     /// Gossip entries are dropped if they are unchanged for this long.
@@ -123,6 +126,7 @@ impl Timing {
             grace: 250 * scale,
             gossip: 1_000 * scale,
             announce: 500 * scale,
+            linger: 750,
             stop: 2_000 * scale,
             forget: 3_600_000 * scale,
             replace: 30_000 * scale,

@@ -83,3 +83,34 @@ async fn an_old_copy_is_reported_as_lost_and_leads_what_only_it_has() {
 async fn two_old_copies_do_not_displace_the_intact_volume() {
     restore_old_copies(&[2, 3], &[]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn volumes_that_were_copied_one_after_the_other_ask_for_a_recovery() {
+    let cluster = start(3, &[]).await;
+    orders(&cluster).await;
+    for id in cluster.ids() {
+        cluster.sigterm(id).await.unwrap();
+        cluster.copy_volume(id).unwrap();
+        cluster.start_broker(id);
+        cluster.wait_ready().await;
+    }
+
+    for id in cluster.ids() {
+        cluster.kill9(id);
+        cluster.roll_volume_back(id).unwrap();
+    }
+    cluster
+        .ids()
+        .into_iter()
+        .for_each(|id| cluster.start_broker(id));
+    for id in cluster.ids() {
+        eventually("the log names the way out", TIMEOUT, async || {
+            ensure!(
+                cluster.log(id).contains("run `pubsub cluster recover`"),
+                "broker {id}"
+            );
+            Ok(())
+        })
+        .await;
+    }
+}

@@ -293,9 +293,10 @@ fn a_controller_that_is_told_to_stop_hands_over_in_a_few_round_trips() {
             .iter()
             .any(|action| matches!(action, Action::Stopped))
     };
-    let more = cluster.until(1_000, stopped);
+    let more = cluster.until(1_000, |it| !leaders(it.image(2)).contains(&Some(b(3))));
     assert!(took + more <= 40, "{more} ms more");
-    assert!(!leaders(cluster.image(2)).contains(&Some(b(3))));
+    // It lingers in its ISRs, in case the others stop too.
+    cluster.until(1_100, stopped);
     assert!(
         cluster
             .image(2)
@@ -342,9 +343,10 @@ fn a_stopping_broker_loses_its_leaderships_before_it_stops() {
             .iter()
             .any(|action| matches!(action, Action::Stopped))
     };
-    let took = cluster.until(1_000, stopped);
+    let took = cluster.until(1_000, |it| !leaders(it.image(3)).contains(&Some(b(1))));
     assert!(took <= 20, "{took} ms");
-    assert!(!leaders(cluster.image(3)).contains(&Some(b(1))));
+    assert!(!stopped(&cluster));
+    cluster.until(1_100, stopped);
     assert!(
         !cluster
             .events(3)
