@@ -37,7 +37,12 @@ impl ConfirmArgs {
     /// Returns whether the operation is sent as it is. That also works while a partition or a
     /// coordinator is unavailable, which a preview needs.
     pub(crate) fn skips_preview(self) -> bool {
-        self.yes && !self.dry_run
+        self.skips_preview_of_change(true)
+    }
+
+    /// Like [`Self::skips_preview`], for a change of settings. A harmless one needs no preview.
+    pub(crate) fn skips_preview_of_change(self, may_lose_records: bool) -> bool {
+        !self.dry_run && (self.yes || !may_lose_records)
     }
 }
 

@@ -443,7 +443,10 @@ async fn alter(args: AlterArgs) -> Result<(), Failure> {
         take_ownership: args.take_ownership,
     };
     let (admin, name) = (&client.admin(), checked(&args.name)?);
-    let altered = if !args.confirm.dry_run && (args.confirm.yes || !change.may_lose_records()) {
+    let altered = if args
+        .confirm
+        .skips_preview_of_change(change.may_lose_records())
+    {
         admin.patch_topic(&name, &change, &guard).await?
     } else {
         let confirmation = Confirmation {

@@ -283,7 +283,10 @@ pub(super) async fn run(args: SetArgs) -> Result<(), Failure> {
     }
     let admin = &args.connection.client(RETRY_DEADLINE).await?.admin();
     let group = args.group.as_str();
-    let work = if !args.confirm.dry_run && (args.confirm.yes || !request.may_lose_records()) {
+    let work = if args
+        .confirm
+        .skips_preview_of_change(request.may_lose_records())
+    {
         admin.configure_group(group, &request).await?
     } else {
         let confirmation = Confirmation {
