@@ -16,6 +16,7 @@ mod net;
 mod peer;
 mod peer_api;
 mod service;
+mod setbacks;
 mod shutdown;
 pub mod store;
 mod tasks;

@@ -82,6 +82,7 @@ pub(crate) use retention::{Expired, Kept, SLACK_FRACTION};
 pub use seal::{InvalidKey, StorageKey};
 pub(crate) use search::{SEARCH_TIME_MAX, Search};
 
+use crate::setbacks::{self, Task};
 use job::Job;
 use key_index::KeyIndex;
 use log::SealedWrite;
@@ -451,16 +452,19 @@ impl Store {
             .map(|Change { old, new }| (Header::of(&old), new.map(row)))
             .collect();
         let (done, applied) = oneshot::channel();
-        self.request(Request::Replace(Replace {
+        let request = Request::Replace(Replace {
             log,
             high_watermark,
             changes,
             clean,
             passed: None,
             done,
-        }))
-        .await?;
-        applied.await.map_err(|_| StoreError::Closed)
+        });
+        let write = async {
+            self.request(request).await?;
+            applied.await.map_err(|_| StoreError::Closed)
+        };
+        setbacks::step(Task::Rewrites, write, || Ok(false)).await
     }
 
     /// Stops tracking the transactions below `end`. A round of compaction that was based on `view`

@@ -236,6 +236,18 @@ pub enum Weakening {
     LossesNotFollowed,
     /// The parts of a mirrored or restored queue take effect one by one.
     PartsAppliedAtOnce,
+    /// A stopping broker leaves its ISRs at once, although the others may be stopping too.
+    FencedOneByOne,
+    /// A job ends although its dead letter could not be written.
+    FailedDeadLettersCount,
+    /// Delayed records count as delivered although their publish failed.
+    FailedDeliveriesCount,
+    /// A transaction is complete although a marker could not be written.
+    FailedMarkersCount,
+    /// Compaction goes on although it could not replace a batch.
+    FailedRewritesCount,
+    /// A batch counts as repaired although its copy could not be stored.
+    FailedRepairsCount,
 }
 
 /// The rules in effect, which are all rules unless a test has disabled some. Without the feature

@@ -87,6 +87,12 @@ const SUPPORTED: &[Weakening] = &[
     Weakening::StuckControllerStays,
     Weakening::LossesNotFollowed,
     Weakening::PartsAppliedAtOnce,
+    Weakening::FencedOneByOne,
+    Weakening::FailedDeadLettersCount,
+    Weakening::FailedDeliveriesCount,
+    Weakening::FailedMarkersCount,
+    Weakening::FailedRewritesCount,
+    Weakening::FailedRepairsCount,
 ];
 
 pub(super) fn from_environment() -> anyhow::Result<Rules> {

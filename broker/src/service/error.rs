@@ -206,6 +206,11 @@ pub(crate) fn unavailable(detail: impl Into<String>) -> ServiceError {
     ServiceError::new(ProblemCode::Unavailable, detail).retry_after_ms(500)
 }
 
+/// Returns the result of a background write that a test lets fail.
+pub(crate) fn failed_by_test<T>() -> ServiceResult<T> {
+    Err(unavailable("a test lets this write fail"))
+}
+
 /// Returns the error for an invalid name at the location `loc` in the request.
 pub(crate) fn invalid_name(error: &InvalidName, loc: &[&str]) -> ServiceError {
     ServiceError::field("value_error", loc, error.to_string())

@@ -8,11 +8,12 @@ use crate::peer::link::LinkError;
 use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{
-    ServiceError, ServiceResult, append as append_error, partly, topic_not_found, unanswered_write,
-    unavailable,
+    ServiceError, ServiceResult, append as append_error, failed_by_test, partly, topic_not_found,
+    unanswered_write, unavailable,
 };
 use crate::service::router::attempts::{Attempts, Destination, PAUSE_MAX};
 use crate::service::topics::Topic;
+use crate::setbacks::{self, Task};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use pubsub_core::control::image::Image;
@@ -77,6 +78,18 @@ impl Service {
         Append::internal(self, topic, timeout)
             .run(partition, batch)
             .await
+    }
+
+    /// Like [`Service::append_internal`], but the simulation can fail or hold the write.
+    pub(crate) async fn append_for(
+        &self,
+        task: Task,
+        (topic, partition): (&Topic, u32),
+        batch: Batch,
+        timeout: Duration,
+    ) -> ServiceResult<Appended> {
+        let append = self.append_internal(topic, partition, batch, timeout);
+        setbacks::step(task, append, failed_by_test).await
     }
 }
 

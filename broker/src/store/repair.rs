@@ -13,6 +13,7 @@ use super::catalog::{self, Extent};
 use super::rewriter::{Request, Restore, Scope};
 use super::row::Row;
 use super::{Form, Store, StoreError, compaction, transactions};
+use crate::setbacks::{self, Task};
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::record::Batch;
 use pubsub_core::record::transaction::Part;
@@ -172,6 +173,7 @@ impl Store {
             false => self.install(partition, piece, Scope::OnePiece).await?,
         };
 
+        let is_done = is_done || corrupt.rules.without(Weakening::FailedRepairsCount);
         if is_done {
             self.shared.corruption.remove(partition, offset);
         }
@@ -416,7 +418,10 @@ impl Store {
             scope,
         };
         let (done, installed) = oneshot::channel();
-        self.request(Request::Restore(restore, done)).await?;
-        installed.await.map_err(|_| StoreError::Closed)
+        let write = async {
+            self.request(Request::Restore(restore, done)).await?;
+            installed.await.map_err(|_| StoreError::Closed)
+        };
+        setbacks::step(Task::Repairs, write, || Ok(false)).await
     }
 }

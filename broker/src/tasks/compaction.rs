@@ -14,6 +14,7 @@ use pubsub_core::compaction::{Compaction, Fate, Newest, Timing};
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::partition::{ReplicaView, TransactionsView};
 use pubsub_core::record::{Batch, BatchError};
+use pubsub_core::rules::{Rules, Weakening};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Number of bytes of a log that one step processes. Publishers' writes run between steps.
@@ -32,6 +33,7 @@ struct Now {
     /// Whether the cluster has `Feature::ForgottenAborts`.
     forgets_aborts: bool,
     timing: Timing,
+    rules: Rules,
 }
 
 impl Now {
@@ -267,7 +269,8 @@ async fn round(
         })
         .await?;
         way = returned;
-        if !changes.is_empty() && !store.compact(log, clean_end, changes, None).await? {
+        let is_applied = changes.is_empty() || store.compact(log, clean_end, changes, None).await?;
+        if !is_applied && !now.rules.without(Weakening::FailedRewritesCount) {
             return Ok(None);
         }
         at = end;
@@ -440,6 +443,7 @@ mod tests {
             wanted_end: 0,
             forgets_aborts: true,
             timing: Timing::default(),
+            rules: Rules::default(),
         }
     }
 

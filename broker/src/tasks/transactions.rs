@@ -2,14 +2,16 @@
 
 use crate::cluster::groups::Decided;
 use crate::service::Service;
-use crate::service::error::{ServiceResult, group as group_error};
+use crate::service::error::{ServiceResult, failed_by_test, group as group_error};
 use crate::service::topics::Topic;
+use crate::setbacks::{self, Task};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use pubsub_core::group::requests;
 use pubsub_core::group::transactions::Ending;
 use pubsub_core::ids::{GroupId, TopicPartition};
 use pubsub_core::record::transaction::Marker;
+use pubsub_core::rules::Weakening;
 use pubsub_core::wire::error::ProblemCode;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -93,6 +95,10 @@ async fn write_marker(service: &Service, ending: &Ending, target: Target) {
         let Err(error) = written else {
             return;
         };
+        let rules = service.cluster_layer().inner.rules;
+        if rules.without(Weakening::FailedMarkersCount) {
+            return;
+        }
 
         // Warn only once the retry pause has reached its maximum, because a few failed attempts are
         // normal during a leader change.
@@ -118,7 +124,7 @@ async fn write_to_partition(
 
     let batch = marker.batch(crate::clock::trusted_ms());
     match service
-        .append_internal(&topic, at.partition, batch, TIMEOUT)
+        .append_for(Task::Markers, (&topic, at.partition), batch, TIMEOUT)
         .await
     {
         Ok(_) => Ok(()),
@@ -134,9 +140,10 @@ async fn write_to_partition(
 
 async fn write_to_group(service: &Service, marker: Marker, group: &GroupId) -> ServiceResult<()> {
     let request = requests::end_offsets(group.clone(), marker);
-    service
-        .cluster_layer()
-        .group(request, Instant::now() + TIMEOUT)
-        .await
-        .map_err(|error| group_error(&error))
+    let write = async {
+        let deadline = Instant::now() + TIMEOUT;
+        let written = service.cluster_layer().group(request, deadline).await;
+        written.map_err(|error| group_error(&error))
+    };
+    setbacks::step(Task::Markers, write, failed_by_test).await
 }

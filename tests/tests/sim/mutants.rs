@@ -46,6 +46,9 @@ macro_rules! mutants {
             // `pubsub-simulate sample` runs a saved plan without each of these.
             Weakening::SkippedKeysForgotten | Weakening::EarlierExpiryForgotten => (),
             Weakening::LossesNotFollowed | Weakening::PartsAppliedAtOnce => (),
+            Weakening::FencedOneByOne | Weakening::FailedDeadLettersCount => (),
+            Weakening::FailedDeliveriesCount | Weakening::FailedMarkersCount => (),
+            Weakening::FailedRewritesCount | Weakening::FailedRepairsCount => (),
         };
     };
 }

@@ -22,7 +22,9 @@ const WIRING: &[&str] = &[
 ];
 /// The adapters and the tasks.
 const ENTRY_POINTS: &[&str] = &["http", "kafka", "peer_api", "tasks"];
-const BOTTOM: &[&str] = &["auth", "login", "net", "metrics", "clock", "cooldown"];
+const BOTTOM: &[&str] = &[
+    "auth", "login", "net", "metrics", "clock", "cooldown", "setbacks",
+];
 
 /// The crates and modules that define HTTP and Kafka request types.
 const PROTOCOL_PATHS: &[&str] = &[

@@ -161,6 +161,7 @@ impl Schedule {
             wanted_end,
             forgets_aborts: forgets_aborts(broker, &view),
             timing,
+            rules: broker.inner.rules,
         };
         let end = now.end_of(&view);
         let before = self.logs.get(&partition);

@@ -11,11 +11,13 @@ use crate::service::queue::dead_letters::{authorize, dead_letter_topic, obstacle
 use crate::service::read::fetch::originals::{Originals, OriginalsReader};
 use crate::service::read::page::Pages;
 use crate::service::topics::Topic;
+use crate::setbacks::Task;
 use pubsub_core::feature::Feature;
 use pubsub_core::group::work::{DeadLetter, DeadLetterOutcome};
 use pubsub_core::ids::Offset;
 use pubsub_core::limits::WORK_DEAD_LETTER_RETRY_MS;
 use pubsub_core::record::{Batch, BatchError};
+use pubsub_core::rules::Weakening;
 use std::time::Duration;
 
 /// Timeout for appending one batch of dead letters. A write that times out is retried later.
@@ -218,9 +220,13 @@ impl Writer {
             service
                 .quotas
                 .charge_dead_letters(&destination, group, batch.bytes().len());
-            service
-                .append_internal(&destination, partition, batch, TIMEOUT)
-                .await?;
+            let appended = service
+                .append_for(Task::DeadLetters, (&destination, partition), batch, TIMEOUT)
+                .await;
+            let rules = service.cluster_layer().inner.rules;
+            if !rules.without(Weakening::FailedDeadLettersCount) {
+                appended?;
+            }
 
             let first_offset = jobs[0].dead_letter.offset;
             let records = jobs.len();

@@ -7,9 +7,11 @@ use crate::cluster::delayed::Led;
 use crate::service::Service;
 use crate::service::delayed::read::read;
 use crate::service::topics::Topic;
+use crate::setbacks::Task;
 use pubsub_core::delay::DeliveryEnd;
 use pubsub_core::delay::delivery::batches;
 use pubsub_core::delay::records::{Claim, OFFSET_SPREAD, Stored, done};
+use pubsub_core::rules::Weakening;
 use pubsub_core::wire::error::ProblemCode;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -33,9 +35,14 @@ pub(super) struct Delivery {
 
 impl Delivery {
     pub(super) async fn run(&self) -> DeliveryEnd {
+        let rules = self.service.cluster_layer().inner.rules;
         match self.publish().await {
             Ok(stored) => {
                 self.log_done(stored).await;
+                DeliveryEnd::Done
+            }
+            Err(_) if rules.without(Weakening::FailedDeliveriesCount) => {
+                self.log_done(None).await;
                 DeliveryEnd::Done
             }
             Err(outcome) => outcome,
@@ -89,7 +96,7 @@ impl Delivery {
         let mut offset = OFFSET_SPREAD;
         let stays_together = batches.keys().eq([&claim.to.partition]);
         for (partition, batch) in batches {
-            let appended = service.append_internal(&topic, partition, batch, PUBLISH).await.map_err(|error| {
+            let appended = service.append_for(Task::Deliveries, (&topic, partition), batch, PUBLISH).await.map_err(|error| {
                 tracing::debug!(topic = %topic.name, partition, %error, "delayed records could not be published yet");
                 let is_fenced = matches!(
                     error.code(),
@@ -125,9 +132,9 @@ impl Delivery {
                 .and_then(|image| Topic::of(&image, led.0.topic));
             if let Some(topic) = topic
                 && service
-                    .append_internal(
-                        &topic,
-                        led.0.partition,
+                    .append_for(
+                        Task::Deliveries,
+                        (&topic, led.0.partition),
                         done(&claim.offsets, stored),
                         PUBLISH,
                     )

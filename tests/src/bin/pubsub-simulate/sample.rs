@@ -63,7 +63,13 @@ const SITUATIONS: &[&str] = &[
     "a replayed job is delivered",
     "a replay leaves out a cancelled job",
     "a confirmed reset spares newer jobs",
+    "a previewed retention loses jobs",
+    "a previewed filter skips jobs",
+    "a previewed deletion of a group loses records",
+    "a confirmed cancellation spares a newer delayed record",
+    "newer records outdate a topic's deletion",
     "a broker is killed between a preview and its confirmation",
+    "a majority restarts after a clean stop",
     "a mirror is promoted",
     "a mirror is promoted by force",
     "a keyed publish is repeated after a restore",
@@ -136,7 +142,37 @@ const EXEMPT: &[(&str, &[&str])] = &[
 ];
 
 /// Rules that the core's simulator cannot test. Without each, a saved plan must fail with these words.
-const MUTANTS: [(&str, &str, &str); 5] = [
+const MUTANTS: [(&str, &str, &str); 11] = [
+    (
+        "FailedDeadLettersCount",
+        "setbacks-of-dead-letters.jsonl",
+        "a dead letter is written",
+    ),
+    (
+        "FailedDeliveriesCount",
+        "setbacks-of-deliveries.jsonl",
+        "the delayed record: timed out",
+    ),
+    (
+        "FailedMarkersCount",
+        "setbacks-of-markers.jsonl",
+        "with its marker",
+    ),
+    (
+        "FailedRewritesCount",
+        "setbacks-of-rewrites.jsonl",
+        "compaction removes a superseded record",
+    ),
+    (
+        "FailedRepairsCount",
+        "setbacks-of-repairs.jsonl",
+        "a repaired batch was still corrupt",
+    ),
+    (
+        "FencedOneByOne",
+        "clean-stop-of-all-brokers.jsonl",
+        "a majority serves after a clean stop",
+    ),
     (
         "LossesNotFollowed",
         "jobs-after-unclean-elections.jsonl",

@@ -15,6 +15,7 @@ const SIMPLIFICATIONS: &[fn(&mut Setup)] = &[
     |setup| setup.forces_promotion = false,
     |setup| setup.has_standby = false,
     |setup| setup.splits_packets = false,
+    |setup| setup.setbacks.clear(),
     |setup| setup.is_encrypted = false,
     |setup| setup.is_authenticated = false,
     |setup| setup.is_balanced = false,

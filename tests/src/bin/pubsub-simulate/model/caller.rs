@@ -388,6 +388,7 @@ fn success(response: Answer) -> Result<Value> {
 
 fn environment(setup: &Setup) -> Vec<(String, String)> {
     let when = |is_set: bool, value: &str| is_set.then(|| value.to_owned());
+    let setbacks: Vec<_> = setup.setbacks.iter().map(|it| format!("{it:?}")).collect();
     let variables = [
         (SMALL_SEGMENTS.0, Some(setup.segment_bytes.to_string())),
         (
@@ -399,6 +400,10 @@ fn environment(setup: &Setup) -> Vec<(String, String)> {
         ("PUBSUB_SCRUB_PERIOD", when(setup.scrubs_often, "5s")),
         ("PUBSUB_TEST_VOTE_WAIT_MS", when(setup.votes_early, "3000")),
         ("PUBSUB_TEST_SMALL_PARTS", when(setup.has_small_parts, "1")),
+        (
+            "PUBSUB_TEST_SETBACKS",
+            when(!setbacks.is_empty(), &setbacks.join(",")),
+        ),
         (
             "PUBSUB_STORAGE_KEY",
             when(setup.is_encrypted, &storage_key(0)),

@@ -167,6 +167,28 @@ impl Faults {
         Ok(())
     }
 
+    /// Stops all brokers cleanly, and starts all but `absent`, which stays reserved until
+    /// [`Self::start_absent`].
+    pub(super) async fn stop_all(&self, apart: Duration, absent: u32) -> Result<()> {
+        let brokers = self.cluster.ids();
+        self.reserve(&brokers).await;
+        let stops = (0..).zip(&brokers).map(async |(index, id)| {
+            sleep(apart * index).await;
+            self.stop(*id, false).await
+        });
+        futures::future::try_join_all(stops).await?;
+
+        let others = self.cluster.others(absent);
+        others.iter().for_each(|id| self.cluster.start_broker(*id));
+        self.release(&others);
+        Ok(())
+    }
+
+    pub(super) fn start_absent(&self, broker: u32) {
+        self.cluster.start_broker(broker);
+        self.release(&[broker]);
+    }
+
     /// Kills brokers, calls `change` with each, and starts them again.
     pub(super) async fn while_stopped(
         &self,

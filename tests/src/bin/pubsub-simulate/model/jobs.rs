@@ -74,6 +74,16 @@ pub(super) fn script() -> Vec<Operation> {
         Action::FindJobs { queue },
         previewed(Proposed::Reset { to_latest: true }, true),
         previewed(Proposed::Purge { pick: 0 }, true),
+        previewed(Proposed::Filter, true),
+        publish(Protocol::Http, &[Key::Text; 3]),
+        Action::Commit {
+            protocol: Protocol::Kafka,
+            pick: 0,
+        },
+        previewed(Proposed::DeleteGroup, true),
+        previewed(Proposed::CancelDelayed, true),
+        previewed(Proposed::Trim, true),
+        previewed(Proposed::DeleteTopic, true),
     ];
     let brokers = [1, 2, 3].into_iter().cycle();
     let operations = actions.into_iter().zip(brokers);

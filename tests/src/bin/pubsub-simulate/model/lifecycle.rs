@@ -11,6 +11,7 @@ use super::volumes::storage_key;
 use anyhow::{Context, Result, ensure};
 use pubsub_core::kafka::Api;
 use pubsub_tests::cluster::await_condition::scaled;
+use pubsub_tests::http::items;
 use pubsub_tests::kafka::request::Request;
 use pubsub_tests::kafka::transactions::Version;
 use serde_json::{Value, json};
@@ -171,9 +172,25 @@ impl Run {
         partitions: usize,
         murmur2: bool,
     ) -> Result<()> {
-        let listing = self.caller.get(self.via, "/admin/mirrors").await?;
-        let is_remembered = listing["feature_level"].as_u64() >= Some(10);
+        let is_remembered = self.remembers_deletions().await?;
         self.delete(topic, protocol).await?;
+        self.create_again(topic, protocol, (partitions, murmur2), is_remembered)
+            .await
+    }
+
+    pub(super) async fn remembers_deletions(&self) -> Result<bool> {
+        let listing = self.caller.get(self.via, "/admin/mirrors").await?;
+        Ok(listing["feature_level"].as_u64() >= Some(10))
+    }
+
+    /// Creates a topic that the cluster has just deleted, but the model has not.
+    pub(super) async fn create_again(
+        &mut self,
+        topic: usize,
+        protocol: Protocol,
+        (partitions, murmur2): (usize, bool),
+        is_remembered: bool,
+    ) -> Result<()> {
         self.delayed.take_if(|(target, ..)| *target == topic);
         self.followers.forget(topic);
         for queue in 0..2 {
@@ -287,6 +304,11 @@ impl Run {
     pub(super) async fn trim(&mut self, topic: usize) -> Result<()> {
         self.alter(topic, json!({"retention_ms": short_retention_ms()?}))
             .await?;
+        self.await_trimmed(topic).await
+    }
+
+    /// Waits until a short retention has deleted every record, and then removes that setting.
+    pub(super) async fn await_trimmed(&mut self, topic: usize) -> Result<()> {
         let model = &mut self.topics[topic];
         model
             .partitions
@@ -524,6 +546,45 @@ impl Run {
         Ok(())
     }
 
+    /// A majority must serve every partition that was in sync on three brokers.
+    pub(super) async fn stop_all(&mut self, topic: usize, apart_ms: u64) -> Result<()> {
+        if self.setup.brokers < 3 || self.caller.faults.corrupt_broker().is_some() {
+            return Ok(());
+        }
+        self.settle_placement().await?;
+        let name = &self.topics[topic].name;
+        let path = format!("/replicas/{name}");
+        let replicas = self.caller.get(self.via, &path).await?;
+        let partitions = items(&replicas["partitions"]).iter().enumerate();
+        let whole = partitions.filter(|(_, it)| items(&it["isr"]).len() >= 3);
+        let whole = Vec::from_iter(whole.map(|(partition, _)| partition));
+
+        let faults = &self.caller.faults;
+        faults
+            .stop_all(Duration::from_millis(apart_ms), self.via)
+            .await?;
+        let witness = self.caller.cluster.others(self.via)[0];
+        let served = until("a majority serves after a clean stop", async || {
+            let found = self.caller.get_at(witness, &path).await?.json();
+            for partition in &whole {
+                let entry = &found["partitions"][partition];
+                let is_led = entry["leader"].is_u64() && entry["leader"] != self.via;
+                ensure!(
+                    is_led && !items(&entry["isr"]).contains(&json!(self.via)),
+                    "{found}"
+                );
+            }
+            ensure!(self.caller.get_at(witness, "/readyz").await?.status == 200);
+            Ok(())
+        });
+        let served = served.await;
+
+        faults.start_absent(self.via);
+        self.restarts += 1;
+        self.reach("a majority restarts after a clean stop", !whole.is_empty());
+        served
+    }
+
     /// Returns the topics that exist. A dead-letter topic is created with its first record.
     pub(super) fn existing_topics(&self) -> Vec<usize> {
         (0..self.topics.len())
@@ -736,6 +797,6 @@ impl Run {
 /// Returns a retention time of one second, not less. A retention check that starts with this setting
 /// may still be running when the next test operation publishes records. Those records must be too
 /// new for that check to delete.
-fn short_retention_ms() -> Result<u64> {
+pub(super) fn short_retention_ms() -> Result<u64> {
     Ok(scaled(Duration::from_secs(1)).as_millis().try_into()?)
 }

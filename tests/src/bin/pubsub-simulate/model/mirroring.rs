@@ -2,7 +2,7 @@
 //! what the mirror has already copied.
 
 use super::caller::until;
-use super::operation::{Action, Ending, Operation, Protocol, Verdict};
+use super::operation::{Action, Ending, Operation, Proposed, Protocol, Verdict};
 use super::record::{Headers, Key, Payload, Sample};
 use super::run::{Run, TOPICS};
 use super::sqs::{self, Step};
@@ -108,6 +108,10 @@ pub(super) fn unmirrored_count(operations: &[Operation]) -> usize {
         matches!(
             it.action,
             Action::Recreate { .. }
+                | Action::Previewed {
+                    proposed: Proposed::DeleteTopic,
+                    ..
+                }
                 | Action::BackUpAndRestore
                 | Action::InterruptRestore { .. }
                 | Action::Sqs(_, Step::Recreate)

@@ -79,6 +79,16 @@ pub(super) enum Proposed {
     Replay {
         pick: usize,
     },
+    /// Gives the topic a retention that all of its records have exceeded.
+    Trim,
+    /// Gives the queue a filter that no record matches.
+    Filter,
+    /// Deletes the topic, which is then created again.
+    DeleteTopic,
+    /// Deletes the consumer group.
+    DeleteGroup,
+    /// Cancels all delayed records.
+    CancelDelayed,
 }
 
 /// What happens between a preview and its confirmation.
@@ -288,6 +298,11 @@ pub(super) enum Action {
     },
     Restart {
         kill: bool,
+    },
+    /// Stops all brokers cleanly, `apart_ms` after each other. Starts all but the operation's broker,
+    /// which must serve without it.
+    StopAll {
+        apart_ms: u64,
     },
     /// Restarts the broker, and fails a file operation of its start.
     FailStart {

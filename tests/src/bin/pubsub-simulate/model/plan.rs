@@ -40,6 +40,18 @@ pub(crate) struct Setup {
     /// Whether backups and mirrors copy each retry and each acknowledged range as a part of its own,
     /// which takes 100 ms.
     pub(crate) has_small_parts: bool,
+    /// What happens to the first writes of each background task, after each start of a broker.
+    pub(crate) setbacks: Vec<Setback>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Setback {
+    Pass,
+    Fail,
+    /// The write is made, but reported as failed.
+    LoseResponse,
+    Hold,
+    HoldResponse,
 }
 
 impl Default for Setup {
@@ -62,6 +74,7 @@ impl Default for Setup {
             forces_promotion: false,
             has_sqs: false,
             has_small_parts: false,
+            setbacks: Vec::new(),
         }
     }
 }

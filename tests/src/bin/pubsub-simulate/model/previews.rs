@@ -1,6 +1,9 @@
 //! Operations that are previewed and then confirmed. Records are published in between, and a broker
 //! may restart. The preview must equal the model's effect, and the confirmation must do only that.
 
+mod deletions;
+mod settings;
+
 use super::operation::{Meanwhile, Proposed, Protocol};
 use super::run::Run;
 use super::state::{Job, Position, Topic, is_redriven, number};
@@ -9,6 +12,8 @@ use pubsub_tests::http::{Content, items};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
+
+const CONFIRM: &str = "POST /admin/confirm";
 
 impl Topic {
     /// Returns whether the model knows what the queues have done with every record.
@@ -37,6 +42,23 @@ impl Topic {
             }
         }
         certain..=certain + possible
+    }
+
+    /// Checks the effect of deleting all records. `loses_redriven` says whether the redriven jobs
+    /// go too.
+    fn check_total_loss(&self, effect: &Value, loses_redriven: bool) -> Result<()> {
+        let logs = self.partitions.iter();
+        let records: usize = logs.map(|log| log.records.len() - log.start).sum();
+        ensure!(
+            effect["deleted_records"] == records || !self.is_predictable(),
+            "the topic has {records} records: {effect}"
+        );
+        for queue in 0..2 {
+            let redriven = self.unfinished_redriven(queue).count() * usize::from(loses_redriven);
+            let (least, most) = self.count(queue, false, |_| true).into_inner();
+            self.check_count(effect, queue, "lost", least + redriven..=most + redriven)?;
+        }
+        Ok(())
     }
 
     fn check_count(
@@ -74,6 +96,11 @@ impl Run {
                     .await
             }
             Proposed::Replay { pick } => self.replay(topic, queue, pick, meanwhile).await,
+            Proposed::Trim => self.previewed_trim(topic, meanwhile).await,
+            Proposed::Filter => self.previewed_filter(topic, queue, meanwhile).await,
+            Proposed::DeleteTopic => self.previewed_topic_deletion(topic, meanwhile).await,
+            Proposed::DeleteGroup => self.previewed_group_deletion(topic, meanwhile).await,
+            Proposed::CancelDelayed => self.previewed_cancellation(topic, meanwhile).await,
         }
     }
 
@@ -87,13 +114,23 @@ impl Run {
         Ok(response.json())
     }
 
+    /// Confirms a deletion, whose repetition finds nothing to delete.
+    async fn confirm_deletion(&self, preview: &Value) -> Result<()> {
+        let failures = self.caller.failures();
+        let response = self.caller.send(self.via, CONFIRM, preview).await?;
+        let is_repeat = response.status == 404 && self.caller.failures() > failures;
+        ensure!(response.status == 200 || is_repeat, "{response}");
+        Ok(())
+    }
+
+    async fn publish_samples(&mut self, topic: usize, meanwhile: &Meanwhile) -> Result<()> {
+        let samples = meanwhile.samples.iter();
+        let records = samples.map(|it| self.sample(*it)).collect();
+        self.publish(topic, Protocol::Http, records, 0).await
+    }
+
     async fn interfere(&mut self, topic: usize, meanwhile: &Meanwhile) -> Result<()> {
-        let records = meanwhile
-            .samples
-            .iter()
-            .map(|it| self.sample(*it))
-            .collect();
-        self.publish(topic, Protocol::Http, records, 0).await?;
+        self.publish_samples(topic, meanwhile).await?;
         if meanwhile.kills {
             self.reach(
                 "a broker is killed between a preview and its confirmation",
@@ -130,10 +167,7 @@ impl Run {
         }
 
         self.interfere(topic, meanwhile).await?;
-        let purged = self
-            .caller
-            .call(self.via, "POST /admin/confirm", &preview)
-            .await?;
+        let purged = self.caller.call(self.via, CONFIRM, &preview).await?;
         ensure!(
             purged["partitions"] == json!([{"partition": partition, "log_start": end}]),
             "{purged}"
@@ -155,17 +189,12 @@ impl Run {
         self.interfere(topic, meanwhile).await?;
 
         // A queue also moves when it passes offsets without jobs, which outdates the preview.
-        let response = self
-            .caller
-            .send(self.via, "POST /admin/confirm", &preview)
-            .await?;
+        let response = self.caller.send(self.via, CONFIRM, &preview).await?;
         if response.json()["code"] == "CONFLICT" {
             self.caller.await_health().await?;
             preview = self.preview_reset(topic, queue, to_latest).await?;
             skipped = self.topics[topic].skipped_by_reset(queue, to_latest);
-            self.caller
-                .call(self.via, "POST /admin/confirm", &preview)
-                .await?;
+            self.caller.call(self.via, CONFIRM, &preview).await?;
         } else {
             ensure!(response.status == 200, "{response}");
             self.reach("a confirmed reset spares newer jobs", to_latest);
@@ -255,10 +284,7 @@ impl Run {
         );
 
         self.interfere(topic, meanwhile).await?;
-        let started = self
-            .caller
-            .call(self.via, "POST /admin/confirm", &preview)
-            .await?;
+        let started = self.caller.call(self.via, CONFIRM, &preview).await?;
         let id = started["replay_id"].as_u64().context("no replay_id")?;
         let own = &mut self.topics[topic].queues[queue];
         for position in replayed {

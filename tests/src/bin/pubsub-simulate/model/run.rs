@@ -309,6 +309,7 @@ impl Run {
                 self.exceed_quota(topic, protocol, grows).await
             }
             Action::Restart { kill } => self.restart(kill).await,
+            Action::StopAll { apart_ms } => self.stop_all(topic, apart_ms).await,
             Action::FailStart { failure, kill } => self.fail_start(failure, kill).await,
             Action::BackUpAndRestore => self.back_up_and_restore().await,
             Action::InterruptRestore { queue, moment } => {

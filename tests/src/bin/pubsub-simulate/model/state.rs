@@ -378,7 +378,7 @@ impl Topic {
         positions
     }
 
-    fn unfinished_redriven(&self, queue: usize) -> impl Iterator<Item = Position> {
+    pub(super) fn unfinished_redriven(&self, queue: usize) -> impl Iterator<Item = Position> {
         let Queue { jobs, returned, .. } = &self.queues[queue];
         let positions = returned.keys().copied();
         positions.filter(|position| jobs.get(position) != Some(&Job::Finished))

@@ -41,7 +41,7 @@ impl Run {
     }
 
     /// Ends drains and rebalances, and waits for a healthy cluster.
-    async fn settle_placement(&self) -> Result<()> {
+    pub(super) async fn settle_placement(&self) -> Result<()> {
         self.caller.faults.calm().await;
         for broker in self.caller.cluster.ids() {
             self.switch(&format!("/admin/brokers/{broker}/drain"), false)

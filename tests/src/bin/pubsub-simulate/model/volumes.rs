@@ -81,6 +81,7 @@ impl Run {
             return Ok(());
         };
 
+        self.logs.flipped_bits += 1;
         self.caller.faults.note_corruption(broker);
         self.caller.cluster.sync_volume(broker);
         eprintln!("          byte {at} of {}", path.display());

@@ -6,7 +6,7 @@
 use super::choices::{Choices, Choose, Phrase};
 use super::faults::Fault;
 use super::operation::{Action, Operation, Proposed, Protocol, Verdict};
-use super::plan::{Plan, Setup};
+use super::plan::{Plan, Setback, Setup};
 use super::record::{Payload, Sample};
 use super::sqs::{Queue, Step};
 use pubsub_tests::simulation::{Failure, FileCall};
@@ -369,6 +369,18 @@ const PREVIEWS: Feature = Feature {
                 c.ack_expired(),
             ]
         },
+        |c| {
+            let proposed = c.previewed(|c| {
+                c.one_of(&[Proposed::Trim, Proposed::Filter, Proposed::DeleteTopic])
+            });
+            vec![c.publish(), c.take(), c.any_ack(), c.disruption(), proposed]
+        },
+        |c| {
+            let deletion = c.previewed(|_| Proposed::DeleteGroup);
+            let cancellation = c.previewed(|_| Proposed::CancelDelayed);
+            let (publish, commit) = (c.publish(), c.commit());
+            vec![publish, commit, c.disruption(), deletion, cancellation]
+        },
     ],
 };
 
@@ -547,6 +559,11 @@ const RESTARTS: Feature = Feature {
     enable: |c| c.disruptions.push(Choices::restart),
     phrases: &[
         |c| vec![c.restart()],
+        |c| {
+            vec![c.with(|c| Action::StopAll {
+                apart_ms: c.one_of(&[0, 5, 100]),
+            })]
+        },
         |c| {
             let start = |c: &mut Choices| Action::FailStart {
                 failure: start_failure(c),
@@ -766,6 +783,7 @@ const PARTIAL_FAULTS: &[Choose<Fault>] = &[
 
 const FILE_CALLS: &[FileCall] = &[
     FileCall::Open,
+    FileCall::Create,
     FileCall::Read,
     FileCall::Read,
     FileCall::Write,
@@ -778,6 +796,7 @@ fn start_failure(c: &mut Choices) -> Failure {
     let call = c.one_of(FILE_CALLS);
     let skip = match call {
         FileCall::Read => c.magnitude(10) + c.rng.random_range(0..64),
+        FileCall::Create => c.magnitude(2),
         FileCall::Open | FileCall::Write | FileCall::Sync | FileCall::Rename => c.magnitude(5),
     };
     Failure {
@@ -785,6 +804,25 @@ fn start_failure(c: &mut Choices) -> Failure {
         skip,
         count: 1,
     }
+}
+
+/// Odd seeds have setbacks. They end after a few writes, so that every task makes progress.
+fn setbacks(seed: u64) -> Vec<Setback> {
+    use Setback::{Fail, Hold, HoldResponse, LoseResponse, Pass};
+
+    let kinds = [
+        Pass,
+        Pass,
+        Fail,
+        Fail,
+        Fail,
+        LoseResponse,
+        Hold,
+        HoldResponse,
+    ];
+    let mut c = choices(!seed);
+    let count = if seed.is_multiple_of(2) { 0 } else { 8 };
+    (0..count).map(|_| c.one_of(&kinds)).collect()
 }
 
 pub(crate) fn plan(seed: u64) -> Plan {
@@ -798,6 +836,7 @@ pub(crate) fn plan(seed: u64) -> Plan {
         votes_early: !seed.is_multiple_of(8),
         // The others copy small queues whole, as real clusters do.
         has_small_parts: !seed.is_multiple_of(5),
+        setbacks: setbacks(seed),
         splits_packets: c.rng.random_ratio(1, 4),
         has_concurrent_clients: c.rng.random_ratio(1, 8),
         ..c.setup
@@ -915,7 +954,7 @@ fn cost(action: &Action, burdens: usize) -> usize {
         Action::ReplaceVolume if burdens > 0 => 4,
         Action::ReplaceVolume => 1,
         Action::LoseEnd { .. } | Action::InterruptMirror { .. } => 2,
-        Action::InterruptRestore { .. } => 1,
+        Action::InterruptRestore { .. } | Action::StopAll { .. } => 1,
         _ => 0,
     }
 }
