@@ -64,7 +64,7 @@ export class Producer {
   #idempotent;
   #generateKeysFrom = 0;
   #id = randomId();
-  /** @type {Map<number, Lane>} */
+  /** @type {Map<number | undefined, Lane>} */
   #lanes = new Map();
   #partitions = 0;
   /** The topic's partitioner, once it is known. @type {'crc32c' | 'murmur2' | undefined} */
@@ -211,17 +211,17 @@ export class Producer {
    * @param {Publish} publish
    */
   async #deliver(partition, publish) {
-    const deliveries =
-      this.#idempotent && partition !== undefined && !publish.sending.isDelayed
-        ? await this.#laneOf(partition).publish(publish)
-        : await this.#send(publish);
+    const canWait = this.#idempotent && !publish.sending.isDelayed;
+    const deliveries = canWait ? await this.#laneOf(partition).publish(publish) : await this.#send(publish);
     await this.#transport.learn();
     return deliveries;
   }
 
-  /** @param {number} partition */
+  /** @param {number | undefined} partition The records that have only an idempotency key have none, and share a lane of their own. */
   #laneOf(partition) {
-    const lane = this.#lanes.get(partition) ?? new Lane(this.#id, (publish, headers) => this.#send(publish, headers && { partition, headers }));
+    const lane =
+      this.#lanes.get(partition) ??
+      new Lane(this.#id, (publish, headers) => this.#send(publish, headers && { partition: Number(partition), headers }));
     this.#lanes.set(partition, lane);
     return lane;
   }

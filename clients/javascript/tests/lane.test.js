@@ -81,6 +81,13 @@ test('idempotency keys share a request, delays do not, and order is kept around 
   assert.deepEqual([sizes(seen), await stored(seen)], [[2, 2, 2, 1, 1], numbers(6)]);
 });
 
+test('records with only an idempotency key share a request', options, async () => {
+  const seen = await observed(cluster);
+  const producer = seen.client.producer(seen.topic);
+  await Promise.all(numbers(50).map((value) => producer.publish(value, { idempotencyKey: `i${value}` })));
+  assert.deepEqual([sizes(seen), (await stored(seen)).length], [[50], 50]);
+});
+
 test('a reused idempotency key fails only its own call', options, async () => {
   const seen = await observed(cluster);
   const producer = seen.client.producer(seen.topic);

@@ -99,6 +99,12 @@ def test_records_with_idempotency_keys_share_a_request_and_order_is_kept_around_
     assert seen.sizes() == [1, 2, 2, 2]
 
 
+def test_records_with_only_an_idempotency_key_share_a_request(seen, topic):
+    producer = seen.client.producer(topic)
+    offsets = together(seen, [producer.publish(value, idempotency_key=f"i{value}") for value in range(50)])
+    assert (sorted(offsets), seen.sizes()) == (list(range(50)), [1, 49])
+
+
 def test_a_delay_is_never_shared(seen, topic):
     together(seen, map(seen.client.producer(topic, partition=0, delay=3_600).publish, range(3)))
     assert seen.sizes() == [1, 1, 1]

@@ -4,12 +4,13 @@
 use super::body::Body;
 use super::json::{KeyedRecord, NewRecord};
 use super::prepare::{Prepared, Request};
-use crate::service::error::{ServiceError, ServiceResult, key_reused, partly};
+use crate::service::error::{ServiceError, ServiceResult, partly};
 use crate::service::publish::dedup::Search;
 use axum::response::{IntoResponse, Response};
 use futures::future::{join_all, try_join_all};
 use pubsub_core::dedup::{Claim, KeyHash};
 use pubsub_core::ids::Offset;
+use pubsub_core::wire::error::ProblemCode;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
@@ -61,9 +62,9 @@ impl Request<'_> {
         let checks = Vec::from_iter(checks.map(|(index, record)| self.check(index, record)));
         let checked = try_join_all(checks).await?;
         let mut uses = BTreeMap::new();
-        for Checked { claim, .. } in &checked {
+        for Checked { claim, index, .. } in &checked {
             if *uses.entry(claim.key).or_insert(claim.used.fingerprint) != claim.used.fingerprint {
-                return Err(key_reused());
+                return Err(reused_by(*index));
             }
         }
 
@@ -79,7 +80,11 @@ impl Request<'_> {
     ) -> ServiceResult<Checked<'b>> {
         let body = Body::One(record);
         self.check_sizes(&body)?;
-        let (claim, is_repeat) = self.claim(&key, &body, Search::Always).await?;
+        let claimed = self.claim(&key, &body, Search::Always).await;
+        let (claim, is_repeat) = claimed.map_err(|error| match error.code() {
+            ProblemCode::IdempotencyKeyReused => reused_by(index),
+            _ => error,
+        })?;
         let (mut prepared, Body::One(record)) = self.prepare(body, Some(claim)).await? else {
             unreachable!("a single record stays one");
         };
@@ -141,4 +146,12 @@ impl Request<'_> {
         }
         outcomes
     }
+}
+
+fn reused_by(index: usize) -> ServiceError {
+    let detail = format!(
+        "the idempotency_key of record {index} was already used for a different record or partition, \
+         and nothing was written: use a new key for each new record"
+    );
+    ServiceError::new(ProblemCode::IdempotencyKeyReused, detail)
 }

@@ -40,6 +40,8 @@ _BYTES_MAX = 1 << 20
 #: A topic may grow: how many partitions it has is learned again after so many seconds, for the same key must go where
 #: everybody else's goes.
 _COUNT_AGE_MAX = 60.0
+#: The lane of the records that have only an idempotency key. Brokers choose their partitions.
+_ANY_PARTITION = -1
 #: Longest wait that brokers take, in seconds.
 _COMMIT_TIMEOUT_MAX = 60
 #: After a cluster has refused an idempotency key as unsupported, none is generated for this many seconds.
@@ -182,7 +184,8 @@ class ProducerCore:
 
     def _deliver(self, partition: Optional[int], publish: Publish) -> Steps[list[Delivery]]:
         """Publish records, and return one delivery for each."""
-        if self._idempotent and partition is not None and not publish.sending.is_delayed:
+        if self._idempotent and not publish.sending.is_delayed:
+            partition = _ANY_PARTITION if partition is None else partition
             lane = self._lanes.get(partition) or self._lanes.setdefault(partition, Sequencer(partition, self._send))
             deliveries = yield from lane.publish(publish)
         else:
