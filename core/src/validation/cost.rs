@@ -2,7 +2,7 @@
 //!
 //! The unit is a *pass*: one visit of each byte of a value.
 
-use super::patterns::{ADVICE, Patterns};
+use super::patterns::Patterns;
 use super::shortened;
 use jsonschema::{Draft, ReferencingError, Registry, uri};
 use referencing::Resolver;
@@ -196,9 +196,8 @@ impl Walk {
             return Ok(*width);
         }
         let shown = || shortened(Value::from(pattern).to_string());
-        let Some(width) = self.patterns.width(pattern) else {
-            return Err(format!("{} is invalid, or too large; {ADVICE}", shown()));
-        };
+        let width = self.patterns.width(pattern);
+        let width = width.map_err(|fault| format!("the pattern {} {fault}", shown()))?;
         if width > PATTERN_WIDTH_MAX {
             return Err(format!(
                 "the pattern {} can have more than {PATTERN_WIDTH_MAX} matches under way at once: \

@@ -7,8 +7,6 @@ use regex_automata::util::primitives::StateID;
 use regex_syntax::hir::{Hir, HirKind};
 use std::collections::BTreeSet;
 
-/// Up to this many positions, a closer look could not lower a pattern's cost by much.
-const UNEXPLORED_POSITIONS_MAX: usize = 16;
 /// The steps that exploring may take for all patterns of a schema.
 const EXPLORING_STEPS_MAX: usize = 10_000_000;
 /// The maximum size of the automata of a schema's patterns, in bytes.
@@ -25,23 +23,29 @@ pub(super) struct Patterns {
 }
 
 impl Patterns {
-    /// Returns how many matches of a pattern can be under way at one byte, or `None` if it cannot be
-    /// compiled.
-    pub(super) fn width(&mut self, pattern: &str) -> Option<usize> {
-        let translated = jsonschema_regex::to_standard_regex(pattern).ok()?;
-        let syntax = regex_automata::util::syntax::parse(&translated).ok()?;
+    /// Returns how many matches of a pattern can be under way at one byte.
+    ///
+    /// # Errors
+    /// Returns what is wrong with the pattern, as the end of a sentence about it.
+    pub(super) fn width(&mut self, pattern: &str) -> Result<usize, String> {
+        let translated = jsonschema_regex::to_standard_regex(pattern);
+        let translated = translated.map_err(|_| format!("is invalid; {ADVICE}"))?;
+        let syntax = regex_syntax::parse(&translated).map_err(|error| match error {
+            regex_syntax::Error::Parse(error) => format!("is invalid: {}", error.kind()),
+            _ => format!("is invalid; {ADVICE}"),
+        })?;
+
         let config = thompson::Config::new()
             .which_captures(WhichCaptures::None)
             .nfa_size_limit(Some(AUTOMATA_BYTES_MAX.saturating_sub(self.bytes)));
         let mut compiler = thompson::Compiler::new();
-        let automaton = compiler.configure(config).build_from_hir(&syntax).ok()?;
+        let Ok(automaton) = compiler.configure(config).build_from_hir(&syntax) else {
+            return Err("is too large: shorten its repetitions, or use maxLength".to_owned());
+        };
         self.bytes += automaton.memory_usage();
 
-        let positions = positions(&syntax);
-        if positions <= UNEXPLORED_POSITIONS_MAX {
-            return Some(positions);
-        }
-        Some(self.explore(&automaton).unwrap_or(positions))
+        let explored = self.explore(&automaton).unwrap_or(usize::MAX);
+        Ok(explored.min(positions(&syntax)))
     }
 
     /// Returns the size of the largest set of states that any text can reach, unless there are too

@@ -90,7 +90,9 @@ fn schemas_without_a_bound_on_their_work_are_refused() {
         (json!({"$defs": doubling}), "10000 subschemas"),
         (json!({"$ref": "https://a.test/other"}), "must contain"),
         (json!({"$ref": "file:///etc/hostname"}), "must contain"),
-        (json!({"pattern": "a(?=b)"}), "lookaround"),
+        (json!({"pattern": "a(?=b)"}), "look"),
+        (json!({"pattern": "[b-a]"}), "invalid"),
+        (json!({"pattern": "^.{0,65535}$"}), "use maxLength"),
         (json!({"pattern": "(a{1000}){1000}"}), "repetitions"),
         (json!({"type": "text"}), "at /type"),
     ] {
