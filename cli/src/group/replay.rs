@@ -29,7 +29,7 @@ pub(crate) struct ReplayArgs {
     #[arg(long, value_parser = set::topic_name)]
     topic: TopicName,
     /// The first job: `earliest`, PARTITION:OFFSET, a duration (10m means ten minutes ago), or a time (2026-05-01T09:00, local time
-    /// unless it has a zone)
+    /// unless it has a zone). With `created:` before it, a time refers to the producers' timestamps
     #[arg(long, value_name = "WHERE", value_parser = place)]
     from: Place,
     /// Stop before this job [default: latest]

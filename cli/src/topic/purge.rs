@@ -55,14 +55,15 @@ fn request(before: Option<Place>, partition: Option<u32>) -> Result<PurgeRequest
 pub(super) async fn run(args: PurgeArgs) -> Result<(), Failure> {
     let name = checked(&args.name)?;
     let request = request(args.before, args.partition).map_err(Failure::usage)?;
-    let event = if request.by_created {
-        "created"
-    } else {
-        "appended"
-    };
     let records = match (request.before_offset, request.before_ms) {
         (Some(offset), _) => format!("the records before offset {offset}"),
-        (None, Some(ms)) => format!("the records {event} before {}", shown(ms)),
+        (None, Some(ms)) if request.by_created => {
+            format!(
+                "the records before the first one created since {}",
+                shown(ms)
+            )
+        }
+        (None, Some(ms)) => format!("the records appended before {}", shown(ms)),
         (None, None) => "all records".to_owned(),
     };
     let partition = request
