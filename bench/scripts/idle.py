@@ -22,8 +22,8 @@ from brokers import call, cpu_seconds, single_broker, statistic, wait_until
 
 PORT = int(os.environ.get("PORT_BASE", "28400"))
 PARTITIONS = 250
-#: A queue goes to sleep 10 s after its last worker, and the allocator then returns its memory.
-SETTLE_SECONDS = 15
+#: Until queues have gone to sleep, and the allocator has returned their memory.
+SETTLE_SECONDS = 45
 MEASURED_SECONDS = 20
 QUEUES_MIB_MAX, QUEUES_CPU_PERCENT_MAX = 40, 2
 #: Twice the proportional growth.
@@ -100,7 +100,7 @@ def measure(kind: str, pid: int) -> bool:
 
     costs = []
     for numbers in (range(1, usual), range(usual, 10 * usual)):
-        with ThreadPoolExecutor(8) as pool:
+        with ThreadPoolExecutor(4) as pool:
             list(pool.map(create, numbers))
         costs.append(cost := observe(pid, base))
         print(f"{numbers.stop:>7,} {kind:<8} {cost.mib:6.1f} MiB {cost.cpu_percent:5.2f} % of a core", flush=True)

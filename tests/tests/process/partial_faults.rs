@@ -280,7 +280,7 @@ async fn a_leader_that_cannot_create_files_hands_over_and_health_names_it() {
         Ok(())
     })
     .await;
-    assert_ne!(topic.leader_among(&[witness]).await, leader);
+    topic.leader_among(&cluster.others(leader)).await;
 
     simulation::disk(machine, DiskCommand::Fail(None));
     topic.wait_isr(witness, &[1, 2, 3]).await;

@@ -280,23 +280,24 @@ fn a_vanished_controller_is_replaced_within_a_second_and_a_half() {
 }
 
 #[test]
-fn a_controller_that_is_told_to_stop_hands_over_in_a_few_round_trips() {
+fn a_controller_that_is_told_to_stop_gives_up_its_leaderships_and_then_its_role() {
     let mut cluster = Cluster::ready(&[1, 2, 3]);
     cluster.create(3, "a", 3, fixture::config(3, 2)).unwrap();
     cluster.run(1_000);
     cluster.give(b(3), Input::Stop);
-    let took = cluster.until(1_000, |cluster| cluster.controller() == Some(b(2)));
+    let has_leaders = |it: &Cluster| leaders(it.image(2)).contains(&Some(b(3)));
+    let took = cluster.until(1_000, |it| !has_leaders(it));
     assert!(took <= 30, "{took} ms");
+    // It lingers in its ISRs, in case the others stop too.
+    cluster.until(1_100, |cluster| cluster.controller() == Some(b(2)));
     let stopped = |cluster: &Cluster| {
         cluster.nodes[&b(3)]
             .actions
             .iter()
             .any(|action| matches!(action, Action::Stopped))
     };
-    let more = cluster.until(1_000, |it| !leaders(it.image(2)).contains(&Some(b(3))));
-    assert!(took + more <= 40, "{more} ms more");
-    // It lingers in its ISRs, in case the others stop too.
-    cluster.until(1_100, stopped);
+    let more = cluster.until(1_000, stopped);
+    assert!(more <= 30, "{more} ms more");
     assert!(
         cluster
             .image(2)

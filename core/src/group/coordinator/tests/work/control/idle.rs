@@ -13,6 +13,10 @@ impl Shop {
     fn idle(&mut self) {
         for _ in 0..3 {
             self.now += 10_000;
+            if let Some(peek) = self.waiting.take() {
+                let found = Some(self.peek(&peek));
+                self.step(Input::Peeked { peek, found });
+            }
             self.step(Input::Tick);
         }
     }
