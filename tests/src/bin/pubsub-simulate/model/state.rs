@@ -384,13 +384,15 @@ impl Topic {
         positions.filter(|position| jobs.get(position) != Some(&Job::Finished))
     }
 
-    /// Returns a job in flight with the same key as the one at `position`, if either is redriven.
-    /// Their order depends on timestamps, but they never run side by side.
+    /// Returns a job in flight with the same key as the one at `position`, if either is redriven
+    /// or replayed. Their order can vary, but they never run side by side.
     fn rival(&self, queue: usize, position: Position) -> Option<Position> {
         let key = self.job(queue, position).kafka.key.as_ref()?;
-        self.queues[queue].in_flight().into_iter().find(|other| {
+        let own = &self.queues[queue];
+        let is_repeated = |it: Position| is_redriven(it) || own.replayed.contains_key(&it);
+        own.in_flight().into_iter().find(|other| {
             *other != position
-                && (is_redriven(position) || is_redriven(*other))
+                && (is_repeated(position) || is_repeated(*other))
                 && self.job(queue, *other).kafka.key.as_ref() == Some(key)
         })
     }
@@ -401,6 +403,11 @@ impl Topic {
         let job = self.job(queue, position);
         let mut positions = self.unfinished(queue);
         positions.retain(|other| !is_redriven(position) && !is_redriven(*other));
+        // A job that has begun keeps its key, also if a replay has since reopened older jobs.
+        let own = &self.queues[queue];
+        if own.jobs.contains_key(&position) {
+            positions.retain(|other| !own.replayed.contains_key(other));
+        }
         positions.retain(|other| {
             let other = self.record(*other);
             job.kafka.key.is_some()
