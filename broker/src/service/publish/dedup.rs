@@ -45,9 +45,9 @@ struct SearchScope<'a> {
 }
 
 /// Searches for an earlier use of an idempotency key, and returns the `Claim` to attach to the
-/// request's batches, and whether it found one. The claim holds the key's hash and the request's fingerprint, which let a
-/// partition's leader recognize a duplicate. The callback `describe` must add the request's
-/// contents to that fingerprint.
+/// request's batches, and whether it found one. The claim holds the key's hash and the request's
+/// fingerprint, which let a partition's leader recognize a duplicate. The callback `describe` must
+/// add the request's contents to that fingerprint.
 ///
 /// # Errors
 /// Nothing is published in any of these cases:

@@ -55,6 +55,10 @@ impl Queue {
         } else if let Some(kind) = self.ready.remove(offset) {
             self.ready.insert(kind, offset, key);
         }
+        // A replay can have reopened an older record with this key, which must now wait.
+        if self.ready.rules().orders(key) {
+            self.demote(key);
+        }
         self.occupy(key);
 
         if follows {

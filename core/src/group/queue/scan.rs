@@ -74,6 +74,11 @@ impl Queue {
         !self.caught_up && self.open.range(self.seen..).next().is_some()
     }
 
+    /// Returns whether a replayed record may have the key of an open job that the scan has not reached.
+    pub(in crate::group) fn may_replay_open_key(&self) -> bool {
+        self.is_replaying() && self.has_unknown_keys()
+    }
+
     /// Returns the timestamp up to which this partition's unfinished records have been scanned, so
     /// that their keys are known. Returns `None` if that point is not known yet.
     ///
@@ -91,7 +96,7 @@ impl Queue {
     /// scan.
     pub(in crate::group) fn horizon_ms(&self, grown: bool, crowded: bool) -> Option<u64> {
         let stalled = self.unreachable || self.is_large() || (crowded && self.has_more());
-        let may_overlap = grown || (self.is_replaying() && self.has_unknown_keys());
+        let may_overlap = grown || self.may_replay_open_key();
         if self.caught_up || self.is_exhausted() || (stalled && !may_overlap) {
             return Some(u64::MAX);
         }

@@ -30,6 +30,8 @@ struct Shop {
     partitions: u32,
     /// How many of them have records.
     filled_partitions: u32,
+    /// Whether peeks return timestamps. Without them, no scan is awaited.
+    has_times: bool,
     /// The key of every record in the second partition, instead of `keys`.
     second_key: Option<u64>,
     /// The jobs that the workers believe they hold.
@@ -66,6 +68,7 @@ impl Shop {
             keys,
             partitions: 1,
             filled_partitions: 2,
+            has_times: false,
             second_key: None,
             held: vec![],
             finished: BTreeSet::new(),
@@ -202,6 +205,7 @@ impl Shop {
             next,
             more: next < end,
             records,
+            times: Vec::from_iter(self.has_times.then_some((from, 1))),
             ..Found::default()
         }
     }

@@ -409,9 +409,9 @@ impl Topic {
 
     /// Returns the record timestamp up to which all partitions have been scanned for jobs. The keys
     /// of all older records are therefore known. Returns `u64::MAX` for a topic with one partition,
-    /// because no other partition can hold an older record with the same key.
+    /// because no other partition can hold an older record with the same key. A replay is the exception.
     fn horizon_ms(&self, conditions: ScanConditions) -> Option<u64> {
-        if self.queues.len() <= 1 {
+        if self.queues.len() <= 1 && !self.queues.values().any(Queue::may_replay_open_key) {
             return Some(u64::MAX);
         }
         self.queues

@@ -150,7 +150,7 @@ impl Run {
         let model = &self.topics[topic];
         let partition = pick % model.partitions.len();
         let log = &model.partitions[partition];
-        let end = log.records.len();
+        let end = log.stable_end();
         let proposal = json!({"purge": {"topic": model.name, "records": {"partition": partition}}});
         let preview = self.preview(&proposal).await?;
 
@@ -162,7 +162,7 @@ impl Run {
             "{effect}"
         );
         for queue in 0..2 {
-            let lost = model.count(queue, false, |position| position.0 == partition);
+            let lost = model.count(queue, false, |at| at.0 == partition && at.1 < end);
             model.check_count(effect, queue, "lost", lost)?;
         }
 

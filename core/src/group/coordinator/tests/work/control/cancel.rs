@@ -194,3 +194,26 @@ fn deleted_jobs_expire_without_a_scan_unless_a_worker_holds_one() {
         );
     }
 }
+
+#[test]
+fn a_replayed_job_waits_for_the_job_in_flight_with_its_key() {
+    // One peek reaches the job in flight, or several are needed.
+    for (partitions, finished) in [(1, 2), (1, 30), (2, 2), (2, 30)] {
+        let mut shop = shop(&Vec::from_iter((0..=finished).map(|_| Some(1))));
+        (shop.partitions, shop.filled_partitions) = (partitions, 1);
+        shop.has_times = true;
+        for _ in 0..finished {
+            let taken = shop.take_any(1);
+            shop.acknowledge(taken);
+        }
+        let running = shop.take_any(1);
+        assert_eq!(running[0].offset, finished);
+
+        let offsets = crate::backup::Marks::of([(0, finished)]);
+        let replay = JobOperation::Replay(1, vec![(0, offsets)]);
+        shop.operate(replay).unwrap();
+        assert_eq!(shop.take_offsets(), [0; 0], "{partitions}, {finished}");
+        shop.acknowledge(running);
+        assert_eq!(shop.take_offsets(), [0], "{partitions}, {finished}");
+    }
+}
