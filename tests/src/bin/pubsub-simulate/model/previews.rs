@@ -150,7 +150,7 @@ impl Run {
         let model = &self.topics[topic];
         let partition = pick % model.partitions.len();
         let log = &model.partitions[partition];
-        let end = log.stable_end();
+        let end = log.visible_end();
         let proposal = json!({"purge": {"topic": model.name, "records": {"partition": partition}}});
         let preview = self.preview(&proposal).await?;
 
