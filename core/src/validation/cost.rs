@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const SUBSCHEMAS_MAX: usize = 10_000;
 /// The maximum depth of subschemas, including references. Compiling and validating recurse.
 const NESTING_MAX: usize = 64;
-/// The maximum number of a pattern's matches that can be under way at once.
+/// The maximum number of a pattern's matches that can be active at once.
 const PATTERN_WIDTH_MAX: usize = 1_000;
 /// Following one of those matches takes as long as this many passes.
 const PASSES_PER_MATCH: usize = 4;
@@ -200,7 +200,7 @@ impl Walk {
         let width = width.map_err(|fault| format!("the pattern {} {fault}", shown()))?;
         if width > PATTERN_WIDTH_MAX {
             return Err(format!(
-                "the pattern {} can have more than {PATTERN_WIDTH_MAX} matches under way at once: \
+                "the pattern {} can have more than {PATTERN_WIDTH_MAX} matches active at once: \
                  begin it with ^, or shorten its repetitions",
                 shown()
             ));

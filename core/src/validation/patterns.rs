@@ -23,7 +23,7 @@ pub(super) struct Patterns {
 }
 
 impl Patterns {
-    /// Returns how many matches of a pattern can be under way at one byte.
+    /// Returns how many matches of a pattern can be active at one byte.
     ///
     /// # Errors
     /// Returns what is wrong with the pattern, as the end of a sentence about it.

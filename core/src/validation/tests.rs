@@ -156,7 +156,7 @@ fn a_pattern_costs_as_many_matches_as_can_be_under_way() {
             json!({"patternProperties": {pattern: {}}}),
         ] {
             let told = compile(schema).err().unwrap_or_default();
-            assert!(told.contains("under way"), "{pattern}: {told}");
+            assert!(told.contains("matches active at once"), "{pattern}: {told}");
         }
     }
 
